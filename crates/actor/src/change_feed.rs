@@ -349,6 +349,12 @@ impl ChangeFeed {
         lock(&self.state).watches
     }
 
+    /// Returns the number of watches that are not waiting for a change.
+    pub fn busy_watches(&self) -> usize {
+        let state = lock(&self.state);
+        state.watches - state.sleeping
+    }
+
     /// Returns the size and extent of the history, as last published.
     pub fn history(&self) -> HistoryStatus {
         lock(&self.state).history

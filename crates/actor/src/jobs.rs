@@ -15,6 +15,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::change_feed::ChangeFeed;
 use crate::snapshot_files::SnapshotFiles;
 
 /// The capacity of the queue of results. It is small, because few jobs run at a time.
@@ -26,6 +27,7 @@ pub(crate) struct Jobs {
     reader: LogReader<HostOs>,
     files: SnapshotFiles,
     metrics: Arc<Metrics>,
+    feed: Arc<ChangeFeed>,
     done: mpsc::Sender<Event>,
     memory_shortage: watch::Receiver<bool>,
     /// Cancelled when a snapshot is installed, which makes writing or loading an older one useless.
@@ -40,12 +42,13 @@ impl Jobs {
         reader: LogReader<HostOs>,
         files: SnapshotFiles,
         metrics: Arc<Metrics>,
+        feed: Arc<ChangeFeed>,
         memory_shortage: watch::Receiver<bool>,
     ) -> (Self, mpsc::Receiver<Event>) {
         let (done, results) = mpsc::channel(QUEUE_CAPACITY);
         let superseded = CancellationToken::new();
         let running = watch::Sender::default();
-        (Self { reader, files, metrics, done, memory_shortage, superseded, running }, results)
+        (Self { reader, files, metrics, feed, done, memory_shortage, superseded, running }, results)
     }
 
     /// Starts the jobs in `effects` that work on the store or on snapshot files.
@@ -57,7 +60,9 @@ impl Jobs {
             let done = self.done.clone();
             let metrics = Arc::clone(&self.metrics);
             let shortage = self.memory_shortage.clone();
-            let written = self.files.write(order, self.is_wanted(), move || *shortage.borrow());
+            let written =
+                self.files
+                    .write(order, Some(Arc::clone(&self.feed)), self.is_wanted(), move || *shortage.borrow());
             let running = self.running.subscribe();
             spawn(async move {
                 let event = written.await;

@@ -26,6 +26,7 @@ mod jobs;
 mod log_outbox;
 mod memory_gauge;
 mod outbox;
+pub mod pace;
 mod peer_events;
 mod peer_queues;
 mod peers;
@@ -75,7 +76,7 @@ use tokens::{OpenForward, OpenRequest, Tokens};
 
 pub use activity::Activity;
 pub use handle::{ClientMessage, ForwardResult, NodeHandle, PendingForward, RequestOptions};
-pub use outbox::{OutboundMessage, Outbox};
+pub use outbox::{Lane, OutboundMessage, Outbox};
 pub use peer_queues::PeerQueueHandle;
 pub use peers::{ActorGone, PeerEvent, PeerHandle, ReservedSlot};
 
@@ -226,7 +227,8 @@ impl Actor {
         let (handle, clients) = NodeHandle::new(limits, Arc::clone(&feed), Arc::clone(&metrics));
         let admission = Arc::clone(handle.admission());
         admission.rate_limiter.follow(node.store().access());
-        let (jobs, job_results) = Jobs::new(reader, files, Arc::clone(&metrics), admission.memory_shortage());
+        let (jobs, job_results) =
+            Jobs::new(reader, files, Arc::clone(&metrics), Arc::clone(&feed), admission.memory_shortage());
         let actor = Self {
             identity,
             incidents: watch::Sender::new(node.incidents().clone()),

@@ -25,6 +25,9 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
+use crate::change_feed::ChangeFeed;
+use crate::pace::Pace;
+
 /// A new snapshot is read back for verification at this multiple of the write rate limit. Reads may be faster than
 /// writes because they do not delay log flushes.
 const READ_BACK_SPEEDUP: u64 = 3;
@@ -123,10 +126,11 @@ impl SnapshotFiles {
     }
 
     /// Writes a snapshot on a dedicated thread, which starts immediately, and gives up unless `is_wanted`. It ignores
-    /// its rate limit while `is_urgent`. Returns the event for the node.
+    /// its rate limit while `is_urgent`, or while the `feed` shows no writes. Returns the event for the node.
     pub fn write<W: Fn() -> bool + Send + 'static, U: Fn() -> bool + Send + 'static>(
         &self,
         order: SnapshotOrder,
+        feed: Option<Arc<ChangeFeed>>,
         is_wanted: W,
         is_urgent: U,
     ) -> impl Future<Output = Event> + use<W, U> {
@@ -134,7 +138,7 @@ impl SnapshotFiles {
         let (done, written) = oneshot::channel();
         // Ignore a send error: the actor may have stopped.
         threads::spawn_in_background("lograft-snapshot", move || {
-            drop(done.send(write(&dir, order, is_wanted, is_urgent)))
+            drop(done.send(write(&dir, order, feed, is_wanted, is_urgent)))
         });
         async {
             match written.await {
@@ -243,12 +247,13 @@ pub fn load_threads() -> usize {
 fn write(
     dir: &Path,
     order: SnapshotOrder,
+    feed: Option<Arc<ChangeFeed>>,
     is_wanted: impl Fn() -> bool,
     is_urgent: impl Fn() -> bool,
 ) -> Result<SnapshotInfo, SnapshotError> {
     let SnapshotOrder { header, lines, bytes_per_second } = order;
     let writer = lograft_node::snapshot_writer(HostOs, dir, header, lograft_node::snapshot_lines(lines));
-    let mut pace = Pace::new(bytes_per_second);
+    let mut pace = Pace::new(bytes_per_second).beside_writes(feed);
     let file = drive(writer, |writer, bytes| {
         if !is_wanted() {
             let source = io::Error::from(io::ErrorKind::Interrupted);
@@ -283,30 +288,6 @@ pub fn drive(
     // Report the original error, not a cleanup failure. The next startup or restore removes any leftovers.
     let _ = writer.abort();
     Err(error)
-}
-
-/// A throttle that limits I/O to a number of bytes per second.
-#[derive(Debug)]
-pub struct Pace {
-    begun: Instant,
-    done_bytes: u64,
-    bytes_per_second: u64,
-}
-
-impl Pace {
-    /// Creates a throttle for this rate. A rate of 0 is treated as 1.
-    pub fn new(bytes_per_second: u64) -> Self {
-        Self { begun: Instant::now(), done_bytes: 0, bytes_per_second: bytes_per_second.max(1) }
-    }
-
-    /// Records `bytes` of completed work, and returns how long to pause to keep to the rate. Pauses under a millisecond
-    /// are deferred until they add up.
-    pub fn pause_after(&mut self, bytes: u64) -> Duration {
-        self.done_bytes += bytes;
-        let due = Duration::from_secs_f64(self.done_bytes as f64 / self.bytes_per_second as f64);
-        let pause = due.saturating_sub(self.begun.elapsed());
-        if pause < Duration::from_millis(1) { Duration::ZERO } else { pause }
-    }
 }
 
 /// Lists the snapshots in `dir`, newest first, for inspecting a stopped node. Skips files that fail the checks made on

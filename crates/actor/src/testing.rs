@@ -9,7 +9,8 @@ use lograft_node::{
     ClientRequest, ClientResponse, Header, LeaseTime, RequestError, ResponseBody, RoleName, SnapshotInfo,
     Status, WriteBlocker,
 };
-use lograft_storage::snapshot::{SnapshotHeader, SnapshotId};
+use lograft_storage::HostOs;
+use lograft_storage::snapshot::{SnapshotFile, SnapshotHeader};
 use lograft_types::{ClusterId, LogIndex, Member, Membership, NodeId, Revision, Term, level};
 
 use tokio::sync::mpsc;
@@ -46,8 +47,7 @@ struct State {
     leaderless: bool,
     write_blockers: Vec<WriteBlocker>,
     file: Option<SnapshotInfo>,
-    next_file: Option<SnapshotInfo>,
-    unwritten: Option<Box<(SnapshotHeader, Store)>>,
+    exported: Option<Box<(SnapshotHeader, Store)>>,
 }
 
 impl Script {
@@ -81,7 +81,7 @@ impl Script {
         self.state.lock().unwrap().mute = true;
     }
 
-    /// Holds all further writes until [`Self::release`]. Reads are still served.
+    /// Holds all further writes and handovers until [`Self::release`]. Reads are still served.
     pub fn hold_writes(&self) {
         self.state.lock().unwrap().holds_writes = true;
     }
@@ -122,19 +122,15 @@ impl Script {
         self.state.lock().unwrap().feed.close();
     }
 
-    /// Sets the node's current snapshot.
-    pub fn has_file(&self, file: SnapshotInfo) {
-        self.state.lock().unwrap().file = Some(file);
+    /// Sets the node's current snapshot, and exports its state.
+    pub fn has_file(&self, file: &SnapshotFile<HostOs>) {
+        self.state.lock().unwrap().file = Some(file.into());
+        self.exports(lograft_node::load(file, 1).expect("an intact snapshot"));
     }
 
-    /// Sets the snapshot that replaces the current one once that is reported as corrupt.
-    pub fn repairs_with(&self, file: SnapshotInfo) {
-        self.state.lock().unwrap().next_file = Some(file);
-    }
-
-    /// Makes snapshot writes fail. Exports then return `store`.
-    pub fn cannot_write(&self, store: Store) {
-        self.state.lock().unwrap().unwritten = Some(Box::new((file::snapshot_header(&store), store)));
+    /// Sets the state that backups get.
+    pub fn exports(&self, store: Store) {
+        self.state.lock().unwrap().exported = Some(Box::new((file::snapshot_header(&store), store)));
     }
 
     /// The requests so far and their timeouts in milliseconds, in order.
@@ -152,7 +148,8 @@ impl Script {
         match message {
             ClientMessage::Request(pending) => {
                 self.seen.lock().unwrap().push((pending.request.clone(), pending.timeout_ms));
-                let is_write = matches!(pending.request, ClientRequest::Write(_));
+                let is_write =
+                    matches!(pending.request, ClientRequest::Write(_) | ClientRequest::HandOver { .. });
                 let is_barrier = matches!(pending.request, ClientRequest::Barrier);
                 if state.mute || state.holds_writes && is_write || state.holds_barriers && is_barrier {
                     state.held.push(pending)
@@ -163,11 +160,7 @@ impl Script {
             ClientMessage::Forward(pending) => unreachable!("clients ask, not peers: {pending:?}"),
             ClientMessage::Repack(done, _slot) => _ = done.send(()),
             ClientMessage::Status(request) => drop(request.respond.send(state.status())),
-            ClientMessage::Corruption(event, _slot) => {
-                if let lograft_node::Event::SnapshotCorrupt { id, .. } = *event {
-                    state.repair(id);
-                }
-            }
+            ClientMessage::Corruption(..) => {}
         }
     }
 }
@@ -193,12 +186,6 @@ impl State {
             }
         };
         pending.respond.send(result);
-    }
-
-    fn repair(&mut self, corrupt: SnapshotId) {
-        if self.file.is_some_and(|file| file.id == corrupt) {
-            self.file = self.next_file.take().or(self.file);
-        }
     }
 
     fn header(&self) -> Header {
@@ -242,10 +229,7 @@ impl State {
                 ResponseBody::Members(membership())
             }
             ClientRequest::Export => {
-                ResponseBody::Exported(self.unwritten.clone().ok_or(RequestError::NothingApplied)?)
-            }
-            ClientRequest::Snapshot if self.unwritten.is_some() => {
-                return Err(RequestError::SnapshotFailed { reason: "the disk is full".to_owned() });
+                ResponseBody::Exported(self.exported.clone().ok_or(RequestError::NothingApplied)?)
             }
             ClientRequest::Snapshot => ResponseBody::Snapshot(self.file.ok_or(RequestError::NothingApplied)?),
         })
@@ -291,7 +275,7 @@ impl State {
     }
 }
 
-fn header(revision: Revision) -> Header {
+pub(crate) fn header(revision: Revision) -> Header {
     Header { cluster: CLUSTER, node: NODE, term: Term::new(3), revision }
 }
 
@@ -339,8 +323,7 @@ pub fn node(limits: Limits) -> (NodeHandle, Script) {
         leaderless: false,
         write_blockers: Vec::new(),
         file: None,
-        next_file: None,
-        unwritten: None,
+        exported: None,
     };
     let script = Script { seen: Arc::default(), state: Arc::new(Mutex::new(state)) };
     let actor = script.clone();

@@ -82,7 +82,7 @@ impl NodeClient {
     }
 
     /// The state that the actor has last published. A subscription needs the `Arc`, and so cannot be made from this.
-    pub(crate) fn feed(&self) -> &ChangeFeed {
+    pub(crate) fn feed(&self) -> &Arc<ChangeFeed> {
         self.handle.feed()
     }
 

@@ -667,7 +667,7 @@ async fn an_abandoned_backup_keeps_its_slot_until_its_thread_is_done() {
         Encoded { size_bytes: 0, chunks: Box::new(std::iter::empty()) }
     }
     let fixture = Fixture::new(LONG_MS).await;
-    fixture.script.cannot_write(lograft_kv::Store::new());
+    fixture.script.exports(lograft_kv::Store::new());
     let context = fixture.context("").await;
     let options = BackupOptions { serializable: true, stamped: false, encoder: Some(encode) };
     let gate = GATE.lock().await;

@@ -9,7 +9,7 @@ use lograft_actor::snapshot_files::SnapshotFiles;
 use lograft_actor::testing::{CLUSTER, Script, node};
 use lograft_actor::{NodeHandle, RequestOptions};
 use lograft_kv::{AccessChange, Command, KeyPermission, Role, UserRef};
-use lograft_node::{ClientRequest, Limits, SnapshotInfo};
+use lograft_node::{ClientRequest, Limits};
 use lograft_proto::v1;
 use lograft_proto::v1::change_auth_request::Change;
 use lograft_service::audit::AuditLog;
@@ -74,7 +74,7 @@ impl Client {
             config.files = SnapshotFiles::new(file.path().parent().unwrap(), CLUSTER);
             configure(config);
         });
-        client.script.has_file(SnapshotInfo::from(file));
+        client.script.has_file(file);
         client
     }
 

@@ -1,7 +1,6 @@
-//! Backups from a scripted node that has a real snapshot file.
+//! Backups from a scripted node, compared with a real snapshot file of its state.
 
-use lograft_actor::testing::{snapshot_file, store, write_snapshot};
-use lograft_node::SnapshotInfo;
+use lograft_actor::testing::{snapshot_file, store};
 use lograft_service::MAX_BACKUPS;
 use lograft_storage::HostOs;
 use lograft_storage::snapshot::SnapshotFile;
@@ -56,17 +55,16 @@ fn without_stall_limit(file: &SnapshotFile<HostOs>) -> Client {
 }
 
 #[tokio::test]
-async fn a_backup_equals_the_snapshot_file_even_if_that_is_removed_meanwhile() {
+async fn a_backup_equals_a_snapshot_of_the_state_and_needs_no_file() {
     let dir = tempfile::tempdir().unwrap();
     let file = snapshot_file(dir.path(), KEYS, VALUE_BYTES);
     let api = without_stall_limit(&file);
-    let mut backup = api.backup_chunks(Default::default()).await.unwrap();
     let expected = std::fs::read(file.path()).unwrap();
     assert!(expected.len() > 1 << 20);
     std::fs::remove_file(file.path()).unwrap();
+    let mut backup = api.backup_chunks(Default::default()).await.unwrap();
     assert_eq!(read(&mut backup).await.unwrap(), expected);
     assert!(backup.next().await.is_none());
-    assert_eq!(reason(api.backup_chunks(Default::default()).await), Reason::SnapshotFailed);
 }
 
 #[tokio::test]
@@ -79,48 +77,14 @@ async fn an_unread_backup_ends_when_auth_is_enabled() {
     assert_eq!(reason(read(&mut backup).await), Reason::Unauthenticated);
 }
 
-/// Flips one bit in a file.
-fn corrupt(file: &SnapshotFile<HostOs>, at: u64) {
-    let mut bytes = std::fs::read(file.path()).unwrap();
-    bytes[usize::try_from(at).unwrap()] ^= 1;
-    std::fs::write(file.path(), bytes).unwrap();
-}
-
 #[tokio::test]
-async fn a_corrupt_snapshot_fails_the_backup_and_the_next_backup_succeeds() {
-    let size_bytes = snapshot_file(tempfile::tempdir().unwrap().path(), KEYS, VALUE_BYTES).size_bytes();
-    // The second block is read only while streaming.
-    let second = size_bytes / 4 * 3;
-    for at in [20, second, size_bytes - 20] {
-        let dir = tempfile::tempdir().unwrap();
-        let next = snapshot_file(dir.path(), KEYS + 1, VALUE_BYTES);
-        let file = snapshot_file(dir.path(), KEYS, VALUE_BYTES);
-        let api = without_stall_limit(&file);
-        api.script.repairs_with(SnapshotInfo::from(&next));
-        corrupt(&file, at);
-        let mut backup = api.backup_chunks(Default::default()).await.unwrap();
-        if at == second {
-            let error = read(&mut backup).await.map(drop).unwrap_err();
-            assert!(
-                error.reason == Reason::SnapshotFailed && error.message().contains("is corrupt"),
-                "{error}"
-            );
-            assert!(backup.next().await.is_none());
-            backup = api.backup_chunks(Default::default()).await.unwrap();
-        }
-        assert!(read(&mut backup).await.unwrap() == std::fs::read(next.path()).unwrap());
-    }
-}
-
-#[tokio::test]
-async fn a_node_that_cannot_write_a_snapshot_streams_the_same_backup_from_memory() {
-    let dir = tempfile::tempdir().unwrap();
-    let store = store(KEYS, VALUE_BYTES);
-    let would_be = write_snapshot(dir.path(), &store);
+async fn a_backup_of_corrupt_memory_is_never_completed() {
+    let mut store = store(KEYS, VALUE_BYTES);
+    assert!(store.inject_bit_flip(b"key 000399", 100));
     let api = Client::new();
-    api.script.cannot_write(store);
+    api.script.exports(store);
     let mut backup = api.backup_chunks(Default::default()).await.unwrap();
-    assert!(read(&mut backup).await.unwrap() == std::fs::read(would_be.path()).unwrap());
+    assert_eq!(reason(read(&mut backup).await), Reason::Repairing);
 }
 
 #[tokio::test]
@@ -193,7 +157,7 @@ async fn a_serializable_backup_needs_no_quorum() {
         let before = api.seen().len();
         let _backup =
             api.backup_chunks(v1::BackupRequest { serializable, ..Default::default() }).await.unwrap();
-        let expected = [ClientRequest::Barrier, ClientRequest::Snapshot];
+        let expected = [ClientRequest::Barrier, ClientRequest::Export];
         assert_eq!(api.seen()[before..], expected[usize::from(serializable)..]);
     }
 }
@@ -204,9 +168,4 @@ async fn the_wait_for_a_snapshot_ends_at_the_deadline_of_the_client() {
     api.set(set("a")).await.unwrap();
     api.script.hold();
     assert_eq!(reason(api.snapshot(v1::SnapshotRequest {}).await), Reason::SnapshotFailed);
-    // An abandoned backup releases its slot.
-    for _ in 0..=MAX_BACKUPS {
-        let backup = v1::BackupRequest { serializable: true, ..Default::default() };
-        assert_eq!(reason(api.backup_chunks(backup).await), Reason::SnapshotFailed);
-    }
 }

@@ -1,7 +1,7 @@
 //! Uploads a snapshot in parts, so that a failure repeats only one part. It needs disk space only if memory is tight.
 
 use bytes::Bytes;
-use lograft_actor::snapshot_files::Pace;
+use lograft_actor::pace::Pace;
 use lograft_admission::spool::Spool;
 use lograft_kv::{BlockCheck, Store, StoreCheck};
 use lograft_node::Event;

@@ -11,7 +11,8 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use futures_util::stream::{self, BoxStream, StreamExt};
-use lograft_actor::snapshot_files::{Pace, SnapshotFiles};
+use lograft_actor::pace::Pace;
+use lograft_actor::snapshot_files::SnapshotFiles;
 use lograft_node::config::limits::MIB;
 use lograft_node::{AnnouncedLog, Envelope, Event, HandshakeInfo, Offer, Refusal, check_cluster};
 use lograft_proto::v1;

@@ -109,7 +109,7 @@ pub(super) async fn write(dir: &Path, keys: u64) -> (SnapshotFile<HostOs>, Snaps
     };
     let files = SnapshotFiles::new(dir, CLUSTER);
     let order = SnapshotOrder { header, lines: store.lines(), bytes_per_second: u64::MAX };
-    let Event::SnapshotWritten(Ok(info)) = files.write(order, || true, || false).await else {
+    let Event::SnapshotWritten(Ok(info)) = files.write(order, None, || true, || false).await else {
         panic!("the disk works")
     };
     (files.open_file(info.id).expect("the snapshot was just written"), info)
@@ -284,6 +284,8 @@ pub(super) struct AtPeer {
     pub(super) forwards: mpsc::Receiver<Forwards>,
     /// The latest link's stream of entries.
     pub(super) entries: Option<Appends>,
+    /// Its stream of read indexes and renewals.
+    pub(super) controls: Option<Forwards>,
     _stop: oneshot::Sender<()>,
 }
 
@@ -298,7 +300,13 @@ impl AtPeer {
             let kind = if appends.remote == forwards.remote { &mut self.entries } else { &mut heartbeats };
             *kind = Some(appends);
         }
-        (heartbeats.expect("heartbeats have a connection of their own"), forwards)
+        let heartbeats = heartbeats.expect("heartbeats have a connection of their own");
+
+        self.open.add_permits(1);
+        let controls = timeout(TIMEOUT, self.forwards.recv()).await.expect("in time").expect("controls");
+        assert_eq!(controls.remote, heartbeats.remote, "read indexes and renewals do not wait behind data");
+        self.controls = Some(controls);
+        (heartbeats, forwards)
     }
 }
 
@@ -319,7 +327,7 @@ pub(super) async fn peer(claims: PeerClaims) -> AtPeer {
     };
     let (url, stop) = serve(peer).await;
     let url = own_url.get_or_init(|| url).clone();
-    AtPeer { url, open, handshakes, appends, forwards, entries: None, _stop: stop }
+    AtPeer { url, open, handshakes, appends, forwards, entries: None, controls: None, _stop: stop }
 }
 
 pub(super) async fn next<Q, A>(stream: &mut Stream<Q, A>) -> Q {

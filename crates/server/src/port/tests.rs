@@ -148,7 +148,7 @@ async fn a_snapshot_is_written_and_streamed_as_a_backup() {
     let dir = tempfile::tempdir().unwrap();
     let file = snapshot_file(dir.path(), 30, 20_000);
     let (handle, script) = node(Limits::default());
-    script.has_file((&file).into());
+    script.has_file(&file);
     let files = SnapshotFiles::new(dir.path(), CLUSTER);
     let port =
         Port::open_service(ServiceConfig { files, ..lograft_api::testing::config(handle) }, script).await;

@@ -261,6 +261,7 @@ impl Parts {
             actor: self.peer_handle.clone(),
             dialer,
             files: self.files.clone(),
+            feed: Some(Arc::clone(self.handle.feed())),
             reader: self.reader.clone(),
             handshake_info: self.handshake_info.clone(),
             silence: election_timeout(config),

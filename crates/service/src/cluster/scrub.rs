@@ -2,13 +2,14 @@
 //! copies are still intact. It only reports; the node repairs.
 //!
 //! The time between two passes grows with the data, which keeps the average cost constant. A pass runs on a thread of
-//! low priority, at a limited rate.
+//! low priority, at a limited rate. One that an operator waits for is limited only beside writes.
 
 use std::ops::ControlFlow;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use lograft_actor::snapshot_files::Pace;
+use lograft_actor::pace::Pace;
 use lograft_kv::Store;
 use lograft_node::{Event, Status, WriteBlocker, rehash};
 use lograft_os::clock::unix_time_ms;
@@ -224,9 +225,11 @@ impl Service {
     /// Runs a check on a thread of its own. Dropping the future ends the check.
     async fn paced<T: Send + 'static>(&self, check: impl FnOnce(Progress<'_>) -> T + Send + 'static) -> T {
         let pass = self.0.scrubber.pass.clone();
+        let is_awaited = *self.0.scrubber.requested_ms.borrow() > 0 && pass.borrow().outcome.is_none();
+        let feed = is_awaited.then(|| Arc::clone(self.handle().feed()));
         let (done, result) = oneshot::channel();
         threads::spawn_in_background("lograft-scrub", move || {
-            let mut pace = Pace::new(BYTES_PER_SECOND);
+            let mut pace = Pace::new(BYTES_PER_SECOND).beside_writes(feed);
             let result = check(&mut |bytes| {
                 // Nobody waits for progress, so no task is woken.
                 pass.send_if_modified(|pass| {

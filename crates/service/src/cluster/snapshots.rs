@@ -1,15 +1,11 @@
-//! On-demand snapshots, and backups. A backup is this node's snapshot file, streamed unchanged to the client.
+//! On-demand snapshots, and backups.
 //!
-//! The bytes come from the file, so a backup's memory use does not grow with the store. A snapshot that is deleted
-//! during a backup stays readable, but its disk space is not freed until the backup ends. A node therefore serves few
-//! backups at a time, and aborts a backup whose client stalls.
+//! A backup is encoded from a clone of the in-memory store, so it needs no disk, which may be full or failing when a
+//! backup is needed most. It goes through a temporary file if memory may run short (see [`Spool`]). The clone keeps
+//! replaced values alive, so a node serves few backups at a time, and aborts one whose client stalls.
 //!
-//! If no snapshot can be written because the disk is full or failing, the backup is encoded from a clone of the
-//! in-memory store instead. That is when a backup is needed most. So is a backup in etcd's format. Both go through a
-//! temporary file if memory may run short (see [`Spool`]).
-//!
-//! The last bytes are sent only if the file's checksum matches. Otherwise the backup ends with an error, and the node
-//! writes a new snapshot. The client must still verify the backup that it received, as the CLI does.
+//! The last bytes are sent only if the clone has matched its state hash. Otherwise the backup ends with an error, and the
+//! node repairs itself. The client must still verify the backup that it received, as the CLI does.
 
 use std::fmt;
 use std::ops::ControlFlow;
@@ -18,40 +14,34 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
-use lograft_actor::snapshot_files::Pace;
+use lograft_actor::pace::Pace;
 use lograft_admission::spool::{Spool, SpoolError};
 use lograft_kv::Store;
 use lograft_node::{
     ClientRequest, ClientResponse, Encoded, Event, Header, ResponseBody, SnapshotInfo, rehash,
 };
 use lograft_os::clock::system_time;
+use lograft_os::threads;
 use lograft_runtime::tasks::{blocking, spawn};
-use lograft_storage::HostOs;
-use lograft_storage::snapshot::{BackupStamp, SnapshotBytes, SnapshotError, SnapshotId};
+use lograft_storage::snapshot::{BackupStamp, SnapshotError};
 use lograft_types::{LogIndex, Reason, Revision};
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use tracing::{debug, warn};
+use tracing::warn;
 
 use crate::access::authorizer::{Freshness, Permission};
 use crate::stream::StreamPermission;
 use crate::{Error, Reply, RequestContext, Service};
 
-/// How many backups a node serves concurrently. The limit is low because backups compete with the Raft log for disk
-/// I/O.
+/// How many backups a node serves concurrently.
 pub const MAX_BACKUPS: usize = 2;
-
-const CHUNK_BYTES: usize = 256 << 10;
 
 /// The capacity of the queue of backup chunks for the client. The sending task holds one more chunk while the queue is
 /// full.
 const QUEUED_CHUNKS: usize = 2;
 
-/// The rate limit for reading a backup: about a third of a modest disk's throughput.
+/// The rate limit of a backup beside writes.
 const BYTES_PER_SECOND: u64 = 96 << 20;
-
-/// How many times a backup tries to open a snapshot. If a newer one has replaced it, the next attempt uses that one.
-const OPEN_ATTEMPTS: usize = 3;
 
 /// The options of a backup request.
 #[derive(Clone, Copy, Debug, Default)]
@@ -87,21 +77,9 @@ struct Contents {
     index: LogIndex,
     revision: Revision,
     size_bytes: u64,
-    source: Source,
-}
-
-enum Source {
-    File(SnapshotId, SnapshotBytes<HostOs>),
-    Memory(Spool),
-}
-
-impl Source {
-    fn next_chunk(&mut self) -> Result<Vec<u8>, SnapshotError> {
-        match self {
-            Self::File(_, file) => file.next(CHUNK_BYTES),
-            Self::Memory(spool) => Ok(spool.next_chunk()?.expect("the chunks should add up to the size")),
-        }
-    }
+    spool: Spool,
+    /// Receives whether the state is intact. Dropping it ends the check.
+    is_intact: oneshot::Receiver<bool>,
 }
 
 impl Service {
@@ -116,7 +94,7 @@ impl Service {
         Ok(Reply { header: response.header, value })
     }
 
-    /// Starts a backup. The wait for its snapshot is limited by the client's deadline, not by `--request-timeout`.
+    /// Starts a backup.
     ///
     /// # Errors
     /// Fails if the principal may not take backups, too many backups are running, no leader responds in time, or the
@@ -132,10 +110,7 @@ impl Service {
             return Err(Error::new(Reason::Overloaded, message));
         };
         let permit = Arc::new(permit);
-        let (response, contents) = match options.encoder {
-            None => within_client_deadline(context, self.open_snapshot(context, &permit)).await?,
-            encoder => self.open_store(context, &permit, encoder).await?,
-        };
+        let (response, contents) = self.open_store(context, &permit, options.encoder).await?;
         self.0.audit.backup(context, &response)?;
         let taken_at = humantime::format_rfc3339_seconds(system_time()).to_string();
         let stamp = BackupStamp { taken_at, version: self.version().to_owned() };
@@ -169,49 +144,7 @@ impl Service {
         Ok((response, info))
     }
 
-    async fn open_snapshot(
-        &self,
-        context: &RequestContext,
-        permit: &Arc<OwnedSemaphorePermit>,
-    ) -> Result<(ClientResponse, Contents), Error> {
-        let mut attempts = 0;
-        loop {
-            attempts += 1;
-            let (response, info) = match self.write_snapshot(context).await {
-                Err(error) if error.reason == Reason::SnapshotFailed => {
-                    warn!(%error, "cannot write a snapshot; serving the backup from memory");
-                    return self.open_store(context, permit, None).await;
-                }
-                written => written?,
-            };
-            let files = self.0.files.clone();
-            match blocking_with(permit, move || files.open_file(info.id)).await {
-                Ok(file) => {
-                    let index = file.header().last.index;
-                    let revision = file.header().revision;
-                    let size_bytes = file.size_bytes();
-                    let source = Source::File(file.id(), file.into_bytes());
-                    return Ok((response, Contents { index, revision, size_bytes, source }));
-                }
-                Err(error) if attempts == OPEN_ATTEMPTS => return Err(failed(&error)),
-                Err(error) => {
-                    debug!(%error, "cannot open the snapshot for a backup; trying the next one");
-                    // Report the snapshot as corrupt, so that the node replaces it. The file may instead have been
-                    // deleted in favor of a newer snapshot; the report is harmless in that case.
-                    if error.is_permanent() {
-                        self.handle()
-                            .report_corruption(Event::SnapshotCorrupt {
-                                id: info.id,
-                                reason: error.to_string(),
-                            })
-                            .await?;
-                    }
-                }
-            }
-        }
-    }
-
-    /// Prepares a backup from the in-memory store, which is checked first.
+    /// Prepares a backup, and starts to check its state.
     async fn open_store(
         &self,
         context: &RequestContext,
@@ -225,17 +158,7 @@ impl Service {
         };
         let old_states = self.handle().admission().old_states.clone();
         let _pin = old_states.pin();
-        let store = exported.1.clone();
-        // The check stops early if this future is dropped.
-        let alive = Arc::new(());
-        let request = Arc::downgrade(&alive);
-        let mut progress = move |_: u64| {
-            if request.strong_count() == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-        };
-        if !blocking_with(permit, move || rehash(store, &mut progress)).await {
-            self.handle().report_corruption(Event::StateCorrupt).await?;
-            return Err(Error::new(Reason::Repairing, "the state of this node is corrupt: use another node"));
-        }
+        let is_intact = self.check_in_background(exported.1.clone(), Arc::clone(permit));
         let dir = self.0.files.dir().to_owned();
         let max_memory_bytes = self.limits().max_memory_bytes;
         let contents = blocking_with(permit, move || {
@@ -247,10 +170,46 @@ impl Service {
                 index: header.last.index,
                 revision: header.revision,
                 size_bytes: encoded.size_bytes,
-                source: Source::Memory(spool),
+                spool,
+                is_intact,
             })
         });
         Ok((response, contents.await.map_err(|error: SnapshotError| failed(&error))?))
+    }
+
+    /// Hashes a store again, on a thread of low priority. A clone keeps alive what is overwritten meanwhile, so the
+    /// check gives up if memory runs out.
+    fn check_in_background(
+        &self,
+        store: Store,
+        permit: Arc<OwnedSemaphorePermit>,
+    ) -> oneshot::Receiver<bool> {
+        let old_states = self.handle().admission().old_states.clone();
+        let (done, is_intact) = oneshot::channel();
+        threads::spawn_in_background("lograft-backup", move || {
+            let held = (permit, old_states.pin());
+            let mut has_given_up = false;
+            let is_intact = rehash(store, &mut |_| {
+                has_given_up = done.is_closed() || old_states.must_release();
+                if has_given_up { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            });
+            // The client may start its next backup as soon as this one has ended.
+            drop(held);
+            if !has_given_up {
+                // The backup may have been aborted.
+                let _ = done.send(is_intact);
+            }
+        });
+        is_intact
+    }
+
+    /// Waits for the check of a backup's state.
+    async fn confirm_intact(&self, is_intact: &mut oneshot::Receiver<bool>) -> Result<(), Error> {
+        if is_intact.await.map_err(|_| given_up(&SpoolError::OutOfMemory))? {
+            return Ok(());
+        }
+        self.handle().report_corruption(Event::StateCorrupt).await?;
+        Err(Error::new(Reason::Repairing, "the state of this node is corrupt: use another node"))
     }
 
     /// Sends the snapshot followed by the backup stamp (time and version). Stops early if the client disconnects or
@@ -261,63 +220,50 @@ impl Service {
         stamp: Vec<u8>,
         chunks: mpsc::Sender<Result<Bytes, Error>>,
     ) {
-        let mut pace = Pace::new(BYTES_PER_SECOND);
+        let mut pace = Pace::new(BYTES_PER_SECOND).beside_writes(Some(Arc::clone(self.handle().feed())));
         let mut offset = 0;
         let stall = self.0.tuning.backup_stall;
-        let Contents { size_bytes, mut source, .. } = contents;
+        let Contents { size_bytes, mut spool, mut is_intact, .. } = contents;
         while offset < size_bytes {
-            let deadline = Instant::now() + stall;
-            if let Source::Memory(spool) = source {
-                let can_send = async { drop(timeout_at(deadline, chunks.reserve()).await) };
-                source = match spool.wait_for(can_send).await {
-                    Ok((spool, ())) => Source::Memory(spool),
-                    Err(error) => {
-                        let error = given_up(&error);
-                        warn!(offset, "{error}");
-                        // The client may be gone.
-                        let _ = timeout(stall, chunks.send(Err(error))).await;
-                        return;
-                    }
-                };
-            }
-
-            let read;
-            (read, source) = blocking(move || (source.next_chunk(), source)).await;
-            let chunk = match read {
-                Ok(mut data) => {
-                    offset += data.len() as u64;
-                    if offset == size_bytes {
-                        data.extend_from_slice(&stamp);
-                    }
-                    Ok(Bytes::from(data))
-                }
+            let can_send = async { timeout(stall, chunks.reserve()).await };
+            let slot;
+            (spool, slot) = match spool.wait_for(can_send).await {
+                Ok((spool, Ok(Ok(slot)))) => (spool, slot),
+                Ok((_, Ok(Err(_)))) => return,
+                Ok((_, Err(_))) => return warn!(offset, "{}", aborted(stall)),
                 Err(error) => {
-                    warn!(%error, "backup aborted: its snapshot cannot be read");
-                    offset = size_bytes;
-                    if let Source::File(id, _) = source
-                        && error.is_permanent()
-                    {
-                        // Ignore the error: reporting fails only if the node is stopping, and the next startup then
-                        // detects the corruption.
-                        let _ = self
-                            .handle()
-                            .report_corruption(Event::SnapshotCorrupt { id, reason: error.to_string() })
-                            .await;
-                    }
-                    Err(failed(&error))
+                    let error = given_up(&error);
+                    warn!(offset, "{error}");
+                    // The client may be gone.
+                    let _ = timeout(stall, chunks.send(Err(error))).await;
+                    return;
                 }
             };
-            let read_bytes = chunk.as_ref().map_or(0, |data| data.len() as u64);
-            match timeout_at(deadline, chunks.send(chunk)).await {
-                Ok(Ok(())) => sleep(pace.pause_after(read_bytes)).await,
-                Ok(Err(_)) => return,
-                Err(_) => return warn!(offset, "{}", aborted(stall)),
+
+            let read;
+            (read, spool) = blocking(move || (spool.next_chunk(), spool)).await;
+            let mut data = match read {
+                Ok(data) => data.expect("the chunks should add up to the size"),
+                Err(error) => {
+                    warn!(%error, "backup aborted: it cannot be encoded");
+                    return slot.send(Err(failed(&error)));
+                }
+            };
+            let pause = pace.pause_after(data.len() as u64);
+            offset += data.len() as u64;
+            if offset == size_bytes {
+                if let Err(error) = self.confirm_intact(&mut is_intact).await {
+                    return slot.send(Err(error));
+                }
+                data.extend_from_slice(&stamp);
+            }
+            slot.send(Ok(data.into()));
+            if !pause.is_zero() {
+                sleep(pause).await;
             }
         }
-        if let Source::Memory(spool) = source {
-            // This may be the last reference to many old values.
-            blocking(move || drop(spool)).await;
-        }
+        // This may be the last reference to many old values.
+        blocking(move || drop(spool)).await;
     }
 }
 

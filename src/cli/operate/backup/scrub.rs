@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
+use indicatif::ProgressBar;
 use lograft_client::{Error, RawClient};
 use lograft_proto::v1;
 use tokio::time::{Instant, sleep};
@@ -17,23 +19,24 @@ use crate::cli::terminal::output;
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Has each node run a scrub, one after another, so that at most one of them is restarting.
+/// Has all nodes run a scrub at once.
 pub(super) fn verify_nodes(args: &StatusArgs) -> Result<(), Failure> {
     let statuses = run(ask_each(args, RawClient::statuses), "interrupted")?;
-    let mut answers = Vec::new();
-    let verify_all = async {
-        for (endpoint, status) in statuses {
-            let answer = match status {
-                Ok(status) => {
-                    follow_pass(&connect_to(vec![endpoint.clone()], &args.client)?, status.clock_ms).await
-                }
-                Err(error) => Err(error),
-            };
-            answers.push((endpoint, answer));
-        }
-        Ok(())
+    let bar = bar("verify");
+    bar.set_length(0);
+    let verify = async |(endpoint, status): (String, Result<v1::StatusResponse, Error>)| {
+        let answer = match status {
+            Ok(status) => {
+                follow_pass(&connect_to(vec![endpoint.clone()], &args.client)?, status.clock_ms, &bar).await
+            }
+            Err(error) => Err(error),
+        };
+        Ok((endpoint, answer))
     };
-    run(verify_all, "interrupted: the node continues its check")?;
+    let answers =
+        run(try_join_all(statuses.into_iter().map(verify)), "interrupted: the nodes continue their checks");
+    bar.finish_and_clear();
+    let answers = answers?;
     output::print(&render::scrubbed(args.client.write_out, &answers))?;
     for (endpoint, answer) in answers {
         let v1::VerifyResponse { incidents, error, .. } = answer?;
@@ -47,8 +50,12 @@ pub(super) fn verify_nodes(args: &StatusArgs) -> Result<(), Failure> {
 }
 
 /// Polls a pass that begins after `since_time_ms`, by the node's clock, until it and its repairs have ended.
-async fn follow_pass(client: &RawClient, since_time_ms: u64) -> Result<v1::VerifyResponse, Error> {
-    let bar = bar("verify");
+async fn follow_pass(
+    client: &RawClient,
+    since_time_ms: u64,
+    bar: &ProgressBar,
+) -> Result<v1::VerifyResponse, Error> {
+    let mut shown = v1::VerifyResponse::default();
     let mut progressed = Instant::now();
     loop {
         let answer = client.verify(since_time_ms).await;
@@ -58,17 +65,20 @@ async fn follow_pass(client: &RawClient, since_time_ms: u64) -> Result<v1::Verif
                 pass.incidents.iter().all(|incident| incident.repaired || incident.kind == "disagreement")
             }
             Ok(pass) => {
-                bar.set_length(pass.total_bytes.max(pass.checked_bytes));
-                bar.set_position(pass.checked_bytes);
+                bar.inc_length(pass.total_bytes.saturating_sub(shown.total_bytes));
+                bar.inc(pass.checked_bytes.saturating_sub(shown.checked_bytes));
+                shown.clone_from(pass);
                 progressed = Instant::now();
                 false
             }
             Err(error) => !error.is_transient(),
         };
         if is_final || progressed.elapsed() > REPAIR_TIMEOUT {
-            bar.finish_and_clear();
             return answer;
         }
-        sleep(PAUSE).await;
+        // The node holds the response to a pass that is still running.
+        if !answer.is_ok_and(|pass| !pass.done) {
+            sleep(PAUSE).await;
+        }
     }
 }

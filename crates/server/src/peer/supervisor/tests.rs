@@ -146,7 +146,7 @@ async fn links_come_and_go_with_a_leader_outside_the_configuration_and_the_other
     drop(entries);
     let no_more = timeout(TIMEOUT, to_here.requests.message()).await.expect("the old session ends");
     assert!(no_more.expect("in order").is_none());
-    drop((appends_here, to_here));
+    drop((appends_here, to_here, here.controls.take()));
     is_lost(first).await;
     let second = bench.ask();
     let (_appends_there, mut to_there) = there.opened().await;
@@ -188,6 +188,7 @@ fn supervisor(
         actor,
         dialer: Dialer::default(),
         files,
+        feed: None,
         reader,
         handshake_info: testing::local_handshake_info(),
         silence: TIMEOUT,
