@@ -83,7 +83,6 @@ Sizes may have the unit KiB, MiB or GiB; durations are written as 100ms, 5s or 1
 #[command(name = "lograft", version)]
 #[command(subcommand_required = true, arg_required_else_help = true)]
 #[command(after_help = format!("{TOP_LEVEL_NOTES}\n\n{EXIT_CODES}"))]
-#[command(mut_subcommands(with_exit_codes))]
 pub struct Cli {
     /// Color the help and the `serve` log: auto (on a terminal, unless NO_COLOR is set), always or never
     #[arg(
@@ -106,15 +105,21 @@ fn with_exit_codes(command: Command) -> Command {
     command.after_help(notes + EXIT_CODES).mut_subcommands(with_exit_codes)
 }
 
-/// Builds the clap command. Client flags are also accepted before the subcommand, but only client subcommands read
-/// their environment variables.
+/// Describes all subcommands and flags, for manual pages and completions.
+pub fn manual() -> Command {
+    Cli::command().mut_subcommands(with_exit_codes)
+}
+
+/// Client flags are also accepted before the subcommand, but only client subcommands read their environment variables.
+fn with_early_flags(command: Command) -> Command {
+    command.args(client_flags().map(|flag| flag.global(true).hide(true).env(None)))
+}
+
+/// Builds the clap command with its help.
 fn command() -> Command {
-    let early = client_flags().map(|flag| flag.global(true).hide(true).env(None));
     // Only a terminal has a width. The notes below the flags are wrapped already.
     let width = rustix::termios::tcgetwinsize(std::io::stdout()).map_or(120, |size| size.ws_col.min(120));
-    variables::hide_in_help(Cli::command())
-        .mut_subcommands(layout::shorten)
-        .args(early)
+    with_early_flags(variables::hide_in_help(manual()).mut_subcommands(layout::shorten))
         .term_width(width.into())
         .override_help(overview::styled())
 }
@@ -129,10 +134,16 @@ fn client_flags() -> impl Iterator<Item = Arg> {
 /// # Errors
 /// Fails if the arguments are invalid. Clap also returns `--help` and `--version` output as an error.
 pub fn parse(
-    arguments: impl IntoIterator<Item = impl Into<OsString> + Clone>,
+    arguments: impl IntoIterator<Item = impl Into<OsString>>,
     color: ColorChoice,
 ) -> Result<Cli, clap::Error> {
-    let mut command = command().color(color);
+    let arguments: Vec<OsString> = arguments.into_iter().map(Into::into).collect();
+    // Laying out the help takes longer than most commands, and only an error shows it.
+    parse_with(with_early_flags(Cli::command()), &arguments)
+        .or_else(|_| parse_with(command().color(color), &arguments))
+}
+
+fn parse_with(mut command: Command, arguments: &[OsString]) -> Result<Cli, clap::Error> {
     let matches = command
         .try_get_matches_from_mut(arguments)
         .map_err(|error| variables::hide_in_error(&command, error))?;

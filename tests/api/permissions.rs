@@ -261,7 +261,7 @@ fn history_cases() -> Vec<Case> {
     // The first `SEED` is revision 3.
     let revisions = ["revision:3", "revision:3 serializable:true"];
     add("Kv/Get", &[&["key:'k/key'"], &revisions]);
-    add("Kv/List", &[&RANGES, &["revision:3"], &["", "count_only:true"]]);
+    add("Kv/List", &[&RANGES, &["revision:3"], &["", "count_only:true", "large_page:true"]]);
     for method in ["History/Changes", "History/Diff", "History/Undo"] {
         add(method, &[&ranges, &periods]);
     }
@@ -299,7 +299,9 @@ fn lease_cases() -> Vec<Case> {
         case("Lease/Grant", "ttl_ms:3600000", grants),
         case("Lease/Grant", "ttl_ms:3600000 id:9 name:'n'", grants).after(&[("Lease/Revoke", "id:9")]),
         case("Lease/List", "", ANY_USER),
-        case("Lease/List", "start_after:7 limit:1", ANY_USER),
+        case("Lease/Grant", "ttl_ms:3600000 id:9 lock:'job' lock_value:'v'", grants)
+            .after(&[("Lease/Revoke", "id:9")]),
+        case("Lease/List", "start_after:7 limit:1 with_time_left:true", ANY_USER),
         case("Lease/Locks", "prefix:'k' start_after:'k'", ANY_USER),
         case("Lease/ListTtls", "prefix:'k/' start:'k/a'", READS),
         case("Lease/KeyTtl", "key:'k/ttl'", READS).after(&[("Kv/Set", "key:'k/ttl' ttl_ms:3600000")]),

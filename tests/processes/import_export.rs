@@ -525,7 +525,7 @@ async fn a_key_that_changes_during_the_import_is_left_alone() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_interrupted_import_reports_exactly_what_it_wrote_and_can_be_run_again() {
     let store = Store::start(&[]).await;
-    let file = numbered("app/", 1, "HOLD") + &numbered("app/k", 4999, "a longer value");
+    let file = numbered("app/", 1, "HOLD") + &numbered("app/k", 49_999, "a longer value");
     let (import, release) = store.held("import - -w json", &file).await;
     kill_process(Pid::from_child(&import), Signal::INT).expect("a signal");
     drop(release);
@@ -536,7 +536,7 @@ async fn an_interrupted_import_reports_exactly_what_it_wrote_and_can_be_run_agai
     assert_eq!((&report["added"], &report["complete"]), (&json!(written), &json!(false)));
 
     let report = store.ok("import -", &file);
-    let expected = format!("done: {} added, 0 changed, {written} unchanged", 5000 - written);
+    let expected = format!("done: {} added, 0 changed, {written} unchanged", 50_000 - written);
     assert!(report.starts_with(&expected), "{report}");
     assert_eq!(store.ok("export", ""), file);
     store.undo(&report);

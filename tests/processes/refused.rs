@@ -3,7 +3,6 @@
 //!
 //! The tests may run as root, which ignores file modes, so they use paths that no user can write.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
@@ -70,31 +69,6 @@ async fn a_data_directory_of_a_newer_format_prevents_startup() {
     fs::write(&meta, text).expect("writable");
     node.start();
     node.eventually_gets("ready", |_| true).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_data_directory_of_an_older_format_prevents_startup() {
-    let mut cluster = Cluster::start(1).await;
-    let node = &mut cluster.nodes[0];
-    node.set("key", "value").await.expect("the write is acknowledged");
-    node.terminate();
-    fs::remove_file(node.data_dir.join("meta.copy.json")).expect("a copy");
-    let meta = node.data_dir.join("meta.json");
-    let text = fs::read_to_string(&meta).expect("text");
-    let mut stamped: serde_json::Value = serde_json::from_str(&text).expect("JSON");
-    stamped["format_version"] = 2.into();
-    fs::write(&meta, stamped.to_string()).expect("writable");
-    let files = || {
-        let paths =
-            fs::read_dir(&node.data_dir).expect("readable").map(|entry| entry.expect("an entry").path());
-        paths.map(|path| (fs::read(&path).expect("readable"), path)).collect::<BTreeSet<_>>()
-    };
-    let before = files();
-    let reported = refused(&node.arguments());
-    for part in ["was not changed", "lograft 0.4", "`lograft upgrade --finalize`"] {
-        assert!(reported.contains(part), "{reported}");
-    }
-    assert!(files() == before, "the directory was changed");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

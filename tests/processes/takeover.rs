@@ -56,7 +56,7 @@ async fn the_members_wait_for_each_other_and_continue_the_most_advanced_log() {
     assert_eq!(refused.message(), "there is no connection available", "clients give up after `no leader`");
     let fetch = v1::FetchRequest { first_index: 1, last_index: 1, ..Default::default() };
     let mut repair = RepairClient::connect(super::rejoin::peer_url(&cluster.nodes[2])).await.unwrap();
-    assert_eq!(repair.fetch_snapshot(fetch).await.unwrap_err().code(), tonic::Code::Unauthenticated);
+    assert_eq!(repair.fetch_snapshot(fetch).await.unwrap_err().code(), tonic::Code::FailedPrecondition);
     cluster.nodes[2].kill();
     assert!(files(&cluster.nodes[2], "") == before[2]);
     [2, 0].into_iter().for_each(|node| cluster.nodes[node].start_as_etcd());

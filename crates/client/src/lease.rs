@@ -65,17 +65,20 @@ impl Client {
 
     /// Grants a lease and keeps it alive. The lease's name in the lease list shows `purpose` and this process.
     pub(crate) async fn lease_for(&self, purpose: &str, ttl: Duration) -> Result<Lease, Error> {
-        self.lease_renewed_every(Duration::MAX, purpose, ttl).await
+        let granted = self.lease_with(v1::GrantRequest::default(), purpose, ttl, Duration::MAX).await;
+        granted.map(|(lease, _)| lease)
     }
 
-    /// Like [`Self::lease_for`], with at most `max_interval` between two keep-alives.
-    pub(crate) async fn lease_renewed_every(
+    /// Like [`Self::lease_for`], with further fields of the request. Renews the lease at least every `max_interval`.
+    pub(crate) async fn lease_with(
         &self,
-        max_interval: Duration,
+        request: v1::GrantRequest,
         purpose: &str,
         ttl: Duration,
-    ) -> Result<Lease, Error> {
-        let granting = self.clone().grant(name_for(purpose), ttl, max_interval);
+        max_interval: Duration,
+    ) -> Result<(Lease, v1::GrantResponse), Error> {
+        let granting =
+            self.clone().grant(v1::GrantRequest { name: name_for(purpose), ..request }, ttl, max_interval);
         let guard = self.raw.lifetime.guard();
         let granted = async {
             let (reply, replied) = oneshot::channel();
@@ -89,19 +92,25 @@ impl Client {
         self.raw.lifetime.unless_closed(granted).await
     }
 
-    async fn grant(self, name: String, ttl: Duration, max_interval: Duration) -> Result<Lease, Error> {
+    async fn grant(
+        self,
+        request: v1::GrantRequest,
+        ttl: Duration,
+        max_interval: Duration,
+    ) -> Result<(Lease, v1::GrantResponse), Error> {
         let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
         // Grant on the keep-alive connection: a short lease could expire while a second connection is opened.
         let keeper = self.raw.keeper();
         let sent = Deadline::now();
-        let id = keeper.grant(v1::GrantRequest { ttl_ms, id: 0, name }).await?.id;
+        let response = keeper.grant(v1::GrantRequest { ttl_ms, ..request }).await?;
+        let id = response.id;
         let (until, keeper) = keep_alive(keeper, id, sent.plus(ttl), max_interval);
         let mut lease = Lease { raw: self.raw, id, until, keeper, max_interval, revokes_on_drop: true };
         // A slow grant may have been applied at any point, so renew the lease to get a known deadline.
         if sent.plus(ttl / KEEP_ALIVES).has_passed() && !lease.resume().await? {
             return Err(Error::Failed("the lease expired before its grant was acknowledged".into()));
         }
-        Ok(lease)
+        Ok((lease, response))
     }
 }
 

@@ -3,7 +3,8 @@
 //! Each candidate creates its own key, attached to its lease, and waits only for its predecessor's key to be deleted.
 //! The lock is therefore fair, and a release wakes only one candidate.
 //!
-//! In a semaphore with N slots, the first N candidates hold, and a waiter watches its N predecessors.
+//! In a semaphore with N slots, the first N candidates hold, and a waiter watches its N predecessors. The ids of
+//! their leases grow with time, so their keys are neighbors, and one narrow range covers them.
 //!
 //! [`lock_key`] defines a candidate's key. Other keys under the lock's name are ignored. A key that was
 //! overwritten without its lease is ignored too, which removes its candidate from the queue. etcd's locks and
@@ -66,6 +67,8 @@ pub struct Lock {
     is_deleted: watch::Receiver<bool>,
     /// Whether the candidate's turn has come. The cluster cannot check this for a fenced write.
     is_acquired: AtomicBool,
+    /// Whether the queue was empty when this candidate joined it, and no turn has used that knowledge yet.
+    was_alone: AtomicBool,
 }
 
 impl Client {
@@ -174,9 +177,16 @@ impl LockRequest {
             return Err(Error::Invalid("a lock needs a name, but the given name is empty".into()));
         }
         let value = candidate_value(value, slots)?;
-        let lease = client.lease_renewed_every(renewal_interval, &name, ttl).await?;
+        let request =
+            v1::GrantRequest { lock: name.clone(), lock_value: value.clone(), ..Default::default() };
+        let (lease, granted) = client.lease_with(request, &name, ttl, renewal_interval).await?;
         let key = lock_key::candidate(&name, LeaseId::new(lease.id()));
-        let revision = match client.set(&key, value).lease(&lease).if_absent().await {
+        let created = match granted.lock_revision {
+            // The node has refused the key, or runs 0.6.
+            None => client.set(&key, value).lease(&lease).if_absent().await,
+            Some(revision) => Ok(revision),
+        };
+        let revision = match created {
             Ok(revision) => revision,
             Err(error) if error.is_refusal() => {
                 // If revoking fails, the lease expires on its own.
@@ -217,6 +227,7 @@ impl LockRequest {
             slots,
             is_deleted,
             is_acquired: AtomicBool::new(false),
+            was_alone: AtomicBool::new(granted.holds_lock()),
         })
     }
 
@@ -499,6 +510,9 @@ impl Lock {
         let is_over = || give_up.is_some_and(|give_up| give_up <= Instant::now());
         let client = self.lease.raw();
         let mut is_deleted = self.is_deleted.clone();
+        if self.was_alone.swap(false, Ordering::Relaxed) && !*is_deleted.borrow() {
+            return Ok(());
+        }
         loop {
             // Fetch this candidate, and a predecessor for each slot. Unless one of them leaves, it has to wait.
             let newest = v1::ListRequest {
@@ -534,7 +548,7 @@ impl Lock {
 
             let mut watch = match ahead {
                 [only] => client.watch_key_after(only.raw_key(), revision_of(header)),
-                _ => client.watch_prefix_after(format!("{}/", self.name), revision_of(header)),
+                _ => client.watch_span_after(ahead.iter().map(v1::KeyValue::raw_key), revision_of(header)),
             };
             let all_stay = |response: &_| ahead.iter().all(|kv| keeps(response, kv.raw_key(), kv.lease));
             // The node that serves the watch may be hung, so list the candidates again after a timeout.

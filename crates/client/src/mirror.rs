@@ -6,7 +6,6 @@ mod follower;
 mod format;
 mod parser;
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
@@ -15,6 +14,7 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use immutable_chunkmap::map::Map;
 use serde::de::DeserializeOwned;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
@@ -27,6 +27,9 @@ use crate::{Client, Entry, Error, RawClient, Stale, v1};
 use file::MirrorFile;
 use follower::{FAILOVER_TIME, Follower, holding_back};
 pub use parser::ParseRequest;
+
+/// A change copies up to this many entries, if an earlier state is still in use.
+const CHUNK_KEYS: usize = 64;
 
 impl Client {
     /// Loads all keys with a prefix, and keeps them up to date in the background.
@@ -60,6 +63,7 @@ impl MirrorRequest {
     /// Keeps a copy of the keys in this file, and opens the mirror from it, as stale, if the cluster is unreachable.
     ///
     /// The file is replaced atomically shortly after each change, and only its owner can read it. A denial deletes it.
+    /// After a large file, the next one waits for half a second per MiB.
     /// A file that is corrupt, belongs to another prefix or cannot be written only causes a warning.
     ///
     /// Only an empty file, or one that a mirror has written, is ever replaced or deleted. With anything else at the
@@ -232,8 +236,7 @@ impl<T: Send + Sync + 'static> Mirror<T> {
         self.state.borrow().rejection.as_ref().map(|(_, error)| error.clone())
     }
 
-    /// Returns the last known keys, without a request, even if they are [stale](Self::stale). The next change copies the
-    /// map if a snapshot is still in use, so do not hold one needlessly if there are many keys.
+    /// Returns the last known keys, without a request, even if they are [stale](Self::stale).
     pub fn snapshot(&self) -> Snapshot {
         self.state.borrow().snapshot.clone()
     }
@@ -317,7 +320,7 @@ impl<T: Send + Sync + 'static> Mirror<T> {
 pub struct Snapshot {
     prefix: Bytes,
     revision: u64,
-    entries: Arc<BTreeMap<Bytes, Entry>>,
+    entries: Map<Bytes, Entry, CHUNK_KEYS>,
 }
 
 impl Snapshot {
@@ -333,7 +336,7 @@ impl Snapshot {
 
     /// Returns all entries, in key order.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = &Entry> + ExactSizeIterator {
-        self.entries.values()
+        Entries { pairs: self.entries.into_iter(), left: self.len() }
     }
 
     /// The number of keys.
@@ -343,7 +346,7 @@ impl Snapshot {
 
     /// Whether there are no keys.
     pub fn is_empty(&self) -> bool {
-        self.entries.is_empty()
+        self.len() == 0
     }
 
     /// Deserializes the keys as the document that `lograft import` has flattened; see [`nested`](crate::nested). In a
@@ -378,3 +381,31 @@ impl Snapshot {
         Ok(document)
     }
 }
+
+/// Adds the exact size to the map's iterator.
+struct Entries<I> {
+    pairs: I,
+    left: usize,
+}
+
+impl<'a, I: Iterator<Item = (&'a Bytes, &'a Entry)>> Iterator for Entries<I> {
+    type Item = &'a Entry;
+
+    fn next(&mut self) -> Option<&'a Entry> {
+        self.left = self.left.checked_sub(1)?;
+        self.pairs.next().map(|(_, entry)| entry)
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        (self.left, Some(self.left))
+    }
+}
+
+impl<'a, I: DoubleEndedIterator<Item = (&'a Bytes, &'a Entry)>> DoubleEndedIterator for Entries<I> {
+    fn next_back(&mut self) -> Option<&'a Entry> {
+        self.left = self.left.checked_sub(1)?;
+        self.pairs.next_back().map(|(_, entry)| entry)
+    }
+}
+
+impl<'a, I: Iterator<Item = (&'a Bytes, &'a Entry)>> ExactSizeIterator for Entries<I> {}

@@ -46,6 +46,9 @@ use crate::{Cause, Error, Level, Reason, TlsFiles, v1};
 /// time, and an election takes several times as long.
 const SLOW_AFTER: Duration = Duration::from_millis(300);
 
+/// The same for an endpoint that has not even completed its connection.
+const SLOW_CONNECTION_AFTER: Duration = Duration::from_millis(70);
+
 /// Longer timeouts are reduced to this, so that deadlines cannot overflow. gRPC cannot express much more.
 const MAX_TIMEOUT: Duration = Duration::from_secs(365 * 86_400);
 
@@ -454,6 +457,13 @@ impl RawClient {
             let left = untried.clone().count() as u32;
             let now = Instant::now();
             let time_slice = deadline.saturating_duration_since(now) / (left + 2);
+            let latest = tried.last().map(|(at, _)| &self.endpoints[*at]);
+            let is_slow = async {
+                sleep_until(now + SLOW_CONNECTION_AFTER.min(time_slice)).await;
+                if latest.is_some_and(Endpoint::is_connected) {
+                    sleep_until(now + SLOW_AFTER.min(time_slice)).await;
+                }
+            };
             tokio::select! {
                 biased;
                 Some((at, outcome)) = running.next() => match outcome {
@@ -475,7 +485,7 @@ impl RawClient {
                     }
                 },
                 () = sleep_until(deadline) => break Some(Failure::Silent(self.command_timeout)),
-                () = sleep_until(now + SLOW_AFTER.min(time_slice)), if left > 0 => {}
+                () = is_slow, if left > 0 => {}
             }
         };
         // If the answer of one endpoint decided the race, leave out those that had not responded yet.

@@ -20,7 +20,7 @@ Examples:
 
 The backup contains every write acknowledged before it started. The file is created only once it is complete
 and verified; an existing file is never overwritten. A backup written to stdout is not verified: use
-`lograft verify`. --command-timeout limits how long the node may take to write its snapshot before sending it.")]
+`lograft verify`. --command-timeout limits how long the node may take to begin.")]
 pub struct BackupArgs {
     /// Output file ("-" for stdout)
     pub file: PathBuf,

@@ -1,10 +1,10 @@
 //! Generates the flags and exit codes in `docs/reference/`.
 
-use clap::{Arg, ArgAction, Command, CommandFactory};
+use clap::{Arg, ArgAction, Command};
 use lograft_config::{Kind, SETTINGS, env_name};
 use lograft_fuzz_helpers::reference;
 
-use super::{Cli, EXIT_CODES, client_flags};
+use super::{EXIT_CODES, client_flags};
 
 /// The line width that `tests/tidy.rs` enforces.
 const MAX_COLUMNS: usize = 110;
@@ -113,7 +113,7 @@ fn subcommands(parent: &Command, path: &str, client: &[String]) -> String {
 
 #[test]
 fn the_reference_lists_every_flag() {
-    let program = Cli::command();
+    let program = super::manual();
     let global: String = program.get_arguments().map(describe).collect();
     let client: Vec<_> = client_flags().map(|flag| describe(&flag)).collect();
     reference::check("flags.md", "global", &global);

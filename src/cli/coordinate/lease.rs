@@ -100,7 +100,7 @@ pub fn run_subcommand(subcommand: &LeaseCommand) -> Result<(), Failure> {
     match subcommand {
         LeaseCommand::Grant { ttl, id, name, .. } => {
             let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
-            let grant = v1::GrantRequest { ttl_ms, id: *id, name: name.clone() };
+            let grant = v1::GrantRequest { ttl_ms, id: *id, name: name.clone(), ..Default::default() };
             let granted = run(async { Ok(client.raw().grant(grant).await?) }, INTERRUPTED_WRITE)?;
             output::print(&render::lease::granted(args.write_out, granted))
         }
@@ -148,10 +148,11 @@ async fn keep_alive(client: &RawClient, id: u64, once: bool, format: Format) -> 
 
 /// Fetches all pages of the lease list, ordered by ID.
 async fn all_leases(client: &Client) -> Result<v1::LeaseListResponse, Error> {
-    let mut whole = client.raw().leases(v1::LeaseListRequest::default()).await?;
+    let first = v1::LeaseListRequest { with_time_left: true, ..Default::default() };
+    let mut whole = client.raw().leases(first).await?;
     while whole.more {
         let start_after = whole.leases.last().map_or(0, |last| last.id);
-        let next = client.raw().leases(v1::LeaseListRequest { start_after, limit: 0 }).await?;
+        let next = client.raw().leases(v1::LeaseListRequest { start_after, ..first }).await?;
         whole.leases.extend(next.leases);
         whole.header = next.header;
         whole.more = next.more;
@@ -179,7 +180,11 @@ fn list(client: &Client, format: Format) -> Result<(), Failure> {
 }
 
 /// Adds the time left to a listed lease; `None` if it has ended meanwhile.
-async fn inspect(client: &Client, info: v1::LeaseInfo) -> Result<Option<LeaseStatus>, Error> {
+async fn inspect(client: &Client, mut info: v1::LeaseInfo) -> Result<Option<LeaseStatus>, Error> {
+    // A node of 0.6 does not list it.
+    if let Some(left_ms) = info.left_ms.take() {
+        return Ok((left_ms > 0).then_some(LeaseStatus { info, left_ms }));
+    }
     match client.raw().time_to_live(v1::TimeToLiveRequest { id: info.id, ..Default::default() }).await {
         Err(Error::LeaseExpired(_)) => Ok(None),
         time => Ok(Some(LeaseStatus { info, left_ms: time?.left_ms })),

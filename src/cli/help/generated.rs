@@ -1,23 +1,23 @@
 //! Shell completions and manual pages, generated from the clap definition. They list the same flags as the help.
 
-use clap::{Command, CommandFactory};
+use clap::Command;
 use clap_complete::Shell;
 use clap_mangen::Man;
 
-use crate::cli::command_line::Cli;
+use crate::cli::command_line::manual;
 use crate::cli::exit::{Code, Failure};
 use crate::cli::terminal::output;
 
 /// Prints the completions for a shell.
 pub fn completions(shell: Shell) -> Result<(), Failure> {
     let mut script = Vec::new();
-    clap_complete::generate(shell, &mut Cli::command(), "lograft", &mut script);
+    clap_complete::generate(shell, &mut manual(), "lograft", &mut script);
     output::print_bytes(&script)
 }
 
 /// Prints the manual page of the program or of a (possibly nested) subcommand.
 pub fn man(subcommand: &[String]) -> Result<(), Failure> {
-    let mut command = Cli::command();
+    let mut command = manual();
     command.build();
     for name in subcommand {
         command = find_subcommand(&command, name)?;

@@ -75,7 +75,7 @@ pub(in super::super) fn list(format: Format, header: Option<v1::Header>, leases:
         Format::Json => line(&LeaseListDoc { header, leases }),
         Format::Table => {
             let row = |LeaseStatus { info, left_ms }| {
-                let v1::LeaseInfo { id, ttl_ms, owner, name, granted_s, keys } = info;
+                let v1::LeaseInfo { id, ttl_ms, owner, name, granted_s, keys, left_ms: _ } = info;
                 let granted = if granted_s == 0 { String::new() } else { date(granted_s) };
                 let keys = keys.map(|keys| keys.to_string()).unwrap_or_default();
                 [

@@ -120,6 +120,7 @@ pub(super) const LIST: Operation = json("list", "List or count keys", "ListRespo
         "min_create_revision",
         "max_create_revision",
         "revision",
+        "large_page",
     ],
 );
 
@@ -188,10 +189,10 @@ pub(super) const UNDO: Operation =
         .metered(Metering::MultiWrite);
 
 pub(super) const LEASES: Operation = json("listLeases", "List leases", "LeaseListResponse")
-    .request("LeaseListRequest", &["start_after", "limit"]);
+    .request("LeaseListRequest", &["start_after", "limit", "with_time_left"]);
 
 pub(super) const GRANT: Operation = json("grantLease", "Grant a lease", "GrantResponse")
-    .request("GrantRequest", &["ttl_ms", "id", "name"])
+    .request("GrantRequest", &["ttl_ms", "id", "name", "lock", "lock_value"])
     .required(&["ttl_ms"]);
 
 pub(super) const TIME_TO_LIVE: Operation =

@@ -24,6 +24,18 @@ async fn delete_many(api: &Client) -> u64 {
 }
 
 #[tokio::test]
+async fn a_large_page_is_limited_only_by_its_size() {
+    let api = Client::new();
+    let revision = delete_many(&api).await - 1;
+    for (large_page, limit, keys) in [(false, 0, 1000), (true, 0, 1001), (true, 5, 5)] {
+        let list =
+            v1::ListRequest { prefix: "k".to_owned(), revision, large_page, limit, ..Default::default() };
+        let page = api.list(list).await.unwrap();
+        assert_eq!((page.kvs.len(), page.more), (keys, keys < 1001));
+    }
+}
+
+#[tokio::test]
 async fn an_undo_skips_what_changed_or_expired_after_its_plan() {
     let api = Client::new();
     api.grant(grant(7)).await.unwrap();

@@ -68,22 +68,40 @@ async fn the_keys_of_a_lease_are_listed_and_deleted_with_it() {
 }
 
 #[tokio::test]
+async fn a_grant_can_join_the_queue_of_a_lock() {
+    let api = Client::new();
+    let join = async |id, lock: &str| {
+        api.grant(v1::GrantRequest { ttl_ms: 10_000, lock: lock.to_owned(), ..grant(id) }).await.unwrap()
+    };
+    let first = join(7, "job").await;
+    let second = join(8, "job").await;
+    assert_eq!([first.holds_lock, second.holds_lock], [Some(true), Some(false)]);
+    let queue = api.list(v1::ListRequest { prefix: "job/".to_owned(), ..Default::default() }).await.unwrap();
+    let queue: Vec<_> = queue.kvs.iter().map(|kv| (kv.lease, Some(kv.create_revision))).collect();
+    assert_eq!(queue, [(7, first.lock_revision), (8, second.lock_revision)]);
+
+    let refused = join(9, &"long".repeat(2000)).await;
+    assert_eq!((refused.id, refused.lock_revision, refused.holds_lock), (9, None, None));
+}
+
+#[tokio::test]
 async fn leases_are_listed_page_by_page() {
     let api = granted(7).await;
     for id in [3, 9] {
         let name = format!("lock {id}");
-        api.grant(v1::GrantRequest { ttl_ms: 1, id, name }).await.unwrap();
+        api.grant(v1::GrantRequest { ttl_ms: 1, id, name, ..Default::default() }).await.unwrap();
     }
     let all = api.leases(v1::LeaseListRequest::default()).await.unwrap().leases;
     assert_eq!(all.iter().map(|lease| &*lease.name).collect::<Vec<_>>(), ["lock 3", "", "lock 9"]);
     assert!(all.iter().all(|lease| lease.granted_s > 1_700_000_000), "{all:?}");
     let page = async |start_after, limit| {
-        let list = api.leases(v1::LeaseListRequest { start_after, limit }).await.unwrap();
+        let list =
+            api.leases(v1::LeaseListRequest { start_after, limit, with_time_left: false }).await.unwrap();
         (list.leases.iter().map(|lease| lease.id).collect::<Vec<_>>(), list.more)
     };
     assert_eq!(page(0, 2).await, (vec![3, 7], true));
     assert_eq!(page(7, 2).await, (vec![9], false));
-    let refused = invalid(api.leases(v1::LeaseListRequest { start_after: 0, limit: 1001 }).await);
+    let refused = invalid(api.leases(v1::LeaseListRequest { limit: 1001, ..Default::default() }).await);
     assert_eq!(refused, "the requested limit is 1001 leases, the maximum is 1000");
 }
 

@@ -76,9 +76,12 @@ impl Call {
     pub(crate) async fn list(self, list: v1::ListRequest) -> Result<v1::ListResponse, Error> {
         let consistency = consistency(list.serializable);
         let revision = optional_revision(list.revision);
+        let is_large = list.large_page && list.limit == 0;
         let selection = selection(list, self.limits())?;
         let Reply { header: reply_header, value } = match revision {
-            Some(revision) => self.service().list_at(&self.context, selection, revision, consistency).await?,
+            Some(revision) => {
+                self.service().list_at(&self.context, selection, revision, is_large, consistency).await?
+            }
             None => self.service().list(&self.context, selection, consistency).await?,
         };
         Ok(self

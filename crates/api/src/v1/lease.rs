@@ -2,7 +2,9 @@
 
 use futures_util::stream::{BoxStream, StreamExt, TryStreamExt};
 use lograft_proto::v1;
-use lograft_service::{Error, KeptAlive, KeyTtl, LeaseInfo, LeaseStatus, ListedTtl, Reply, validate};
+use lograft_service::{
+    Error, KeptAlive, KeyTtl, LeaseInfo, LeaseStatus, ListedTtl, Reply, WriteOutcome, validate,
+};
 use lograft_types::LeaseId;
 
 use super::{either, header, key_range, key_value, text_or_bytes};
@@ -10,10 +12,28 @@ use crate::call::Call;
 
 impl Call {
     pub(crate) async fn grant(self, grant: v1::GrantRequest) -> Result<v1::GrantResponse, Error> {
-        let v1::GrantRequest { ttl_ms, id, name } = grant;
+        let v1::GrantRequest { ttl_ms, id, name, lock, lock_value } = grant;
         let reply =
             self.service().grant(&self.context, (id != 0).then(|| LeaseId::new(id)), ttl_ms, name).await?;
-        Ok(v1::GrantResponse { header: header(reply.header), id: reply.value.get(), ttl_ms })
+        let granted = v1::GrantResponse {
+            header: header(reply.header),
+            id: reply.value.get(),
+            ttl_ms,
+            ..Default::default()
+        };
+        if lock.is_empty() {
+            return Ok(granted);
+        }
+        match self.service().join_queue(&self.context, &lock, reply.value, lock_value).await {
+            Ok(Reply { header, value }) => Ok(v1::GrantResponse {
+                lock_revision: Some(header.revision.get()),
+                holds_lock: Some(value),
+                ..granted
+            }),
+            Err(error) if error.outcome == Some(WriteOutcome::Unknown) => Err(error),
+            // An error would tell the client that there is no lease either.
+            Err(_) => Ok(granted),
+        }
     }
 
     pub(crate) async fn revoke(self, revoke: v1::RevokeRequest) -> Result<v1::RevokeResponse, Error> {
@@ -78,8 +98,16 @@ impl Call {
     }
 
     pub(crate) async fn leases(self, list: v1::LeaseListRequest) -> Result<v1::LeaseListResponse, Error> {
-        let reply =
+        let mut reply =
             self.service().leases(&self.context, LeaseId::new(list.start_after), list.limit as usize).await?;
+        let mut times = Vec::new();
+        if list.with_time_left {
+            let leases: Vec<_> = reply.value.items.iter().map(|lease| lease.id).collect();
+            times = self.service().times_left_ms(&self.context, &leases).await?;
+            reply.value.more |= times.len() < leases.len();
+            reply.value.items.truncate(times.len());
+        }
+        let mut times = times.into_iter();
         let info = |LeaseInfo { id, ttl_ms, owner, label, keys }| {
             let (name, granted_s) = label.map(|label| (label.name, label.since_s)).unwrap_or_default();
             v1::LeaseInfo {
@@ -89,6 +117,7 @@ impl Call {
                 name,
                 granted_s,
                 keys: keys.map(|keys| keys as u64),
+                left_ms: times.next(),
             }
         };
         let leases = reply.value.items.into_iter().map(info).collect();

@@ -11,14 +11,17 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
+use tokio::time::timeout;
 
 use super::{Snapshot, State, format};
 use crate::retry::Retry;
 use crate::{Error, RawClient};
 
-/// The pause between two writes, so that a burst of changes is written once.
+/// The shortest pause between two writes, so that a burst of changes is written once.
 const WRITE_PAUSE: Duration = Duration::from_millis(100);
+
+/// The pause after a large file keeps the average rate below this.
+const BYTES_PER_SECOND: u32 = 2 << 20;
 
 pub(super) struct MirrorFile {
     path: PathBuf,
@@ -26,6 +29,8 @@ pub(super) struct MirrorFile {
     retry: Retry,
     /// The version that the file has, or `Some(None)` if it was deleted. `None` after a failed write.
     stored: Option<Option<u64>>,
+    /// The size of the last file that was written.
+    size_bytes: usize,
 }
 
 /// Returns the version that the file should have; `None` during a denial.
@@ -37,7 +42,7 @@ impl MirrorFile {
     pub(super) fn new(client: &RawClient, path: PathBuf, prefix: Bytes) -> Self {
         let retry = Retry::new(client, "mirror file", path.as_os_str().as_encoded_bytes());
         // A mirror that opens from its file has the version 1.
-        Self { path, prefix, retry, stored: Some(Some(1)) }
+        Self { path, prefix, retry, stored: Some(Some(1)), size_bytes: 0 }
     }
 
     /// Fails if the path has something that a mirror must not replace.
@@ -63,7 +68,10 @@ impl MirrorFile {
         while state.wait_for(|state| self.stored != Some(wanted_version(state))).await.is_ok() {
             self.update(&state).await;
             if self.stored.is_some() {
-                sleep(WRITE_PAUSE).await;
+                let pause = WRITE_PAUSE.max(Duration::from_secs(self.size_bytes as u64) / BYTES_PER_SECOND);
+                // A denial deletes the file at once.
+                let is_denied = |state: &State<T>| self.stored != Some(None) && state.denial().is_some();
+                drop(timeout(pause, state.wait_for(is_denied)).await);
             } else {
                 self.retry.pause().await;
             }
@@ -83,11 +91,15 @@ impl MirrorFile {
     pub(super) async fn store(&mut self, snapshot: Option<Snapshot>) -> bool {
         let path = self.path.clone();
         let store = move || match snapshot {
-            Some(snapshot) => replace(&path, &format::encode(&snapshot)),
-            None => delete(&path),
+            Some(snapshot) => {
+                let bytes = format::encode(&snapshot);
+                replace(&path, &bytes).map(|()| bytes.len())
+            }
+            None => delete(&path).map(|()| 0),
         };
         match spawn_blocking(store).await.unwrap_or_else(|error| Err(error.into())) {
-            Ok(()) => {
+            Ok(size_bytes) => {
+                self.size_bytes = size_bytes;
                 self.retry.succeeded("up to date again");
                 true
             }

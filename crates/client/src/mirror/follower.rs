@@ -226,15 +226,13 @@ impl Follower {
             }
             snapshot.revision = revision;
             if take(&mut self.is_reset) {
-                snapshot.entries = Arc::default();
+                snapshot.entries = Default::default();
             }
-            for (key, change) in take(&mut self.pending) {
-                let entries = Arc::make_mut(&mut snapshot.entries);
-                match change {
-                    Change::Set(entry) => entries.insert(key, entry),
-                    Change::Delete { .. } | Change::Reset => entries.remove(&key),
-                };
-            }
+            snapshot.entries =
+                snapshot.entries.update_many(take(&mut self.pending), |key, change, _| match change {
+                    Change::Set(entry) => Some((key, entry)),
+                    Change::Delete { .. } | Change::Reset => None,
+                });
         });
     }
 

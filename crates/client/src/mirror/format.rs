@@ -4,7 +4,6 @@
 //! to release 0.6, a file had only the body.
 
 use std::io::{self, Read};
-use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
@@ -36,7 +35,7 @@ pub(super) fn decode(bytes: &[u8], prefix: Bytes) -> io::Result<Snapshot> {
 
     let list = v1::ListResponse::decode(message)?;
     let entries = list.kvs.into_iter().map(Entry::from).map(|entry| (entry.key.clone(), entry)).collect();
-    Ok(Snapshot { prefix, revision: revision_of(list.header), entries: Arc::new(entries) })
+    Ok(Snapshot { prefix, revision: revision_of(list.header), entries })
 }
 
 /// Whether a file is empty, or a mirror of any prefix has written it. Of most files, it reads only the start.

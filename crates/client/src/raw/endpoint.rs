@@ -32,9 +32,10 @@ use lograft_net::tls::{self, TlsFiles};
 use lograft_net::wording::{format_rounded, root_cause};
 use lograft_net::{self as net, Duplex, Resolver, Stream};
 
-/// The HTTP/2 flow-control window of a stream, which bounds the bytes that arrive for an unread watch.
-const STREAM_WINDOW_BYTES: u32 = 2 << 20;
-/// The largest window that HTTP/2 allows, so that an unread watch stops only its own stream. It takes about a thousand
+/// The HTTP/2 flow-control window of a stream, which bounds the bytes that arrive for an unread watch. It fits
+/// a whole page of a list.
+const STREAM_WINDOW_BYTES: u32 = 4 << 20;
+/// The largest window that HTTP/2 allows, so that an unread watch stops only its own stream. It takes about 500
 /// full streams to exhaust it.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 
@@ -198,6 +199,10 @@ impl Endpoint {
             Ok(Arc::clone(self.current().insert(Arc::new(fresh))))
         })
         .await
+    }
+
+    pub(super) fn is_connected(&self) -> bool {
+        self.current().as_ref().is_some_and(|connection| connection.open.strong_count() > 0)
     }
 
     pub(super) fn reads(&self) -> Reads {

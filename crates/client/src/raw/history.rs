@@ -23,6 +23,8 @@ impl RawClient {
         if list.revision == 0 {
             list.revision = page.header.map_or(0, |header| header.revision);
         }
+        // The first page is small, so that it arrives soon.
+        list.large_page = true;
         if let Some(last) = page.kvs.last() {
             list.start_after.clear();
             list.start_after_bytes = Bytes::copy_from_slice(last.raw_key());

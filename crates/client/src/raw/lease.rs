@@ -46,7 +46,10 @@ impl RawClient {
         if self.endpoints.len() == 1 {
             return Ok(());
         }
-        match self.leases(v1::LeaseListRequest { start_after: u64::MAX, limit: 1 }).await {
+        match self
+            .leases(v1::LeaseListRequest { start_after: u64::MAX, limit: 1, with_time_left: false })
+            .await
+        {
             Err(error) if error.is_transient() => Err(error),
             // If the read was rejected, the write will report its own error.
             Ok(_) | Err(_) => Ok(()),

@@ -70,9 +70,15 @@ impl RawClient {
         self.watch(v1::WatchRequest { key_bytes: owned(key), ..after(revision) })
     }
 
-    /// Watches the changes of the keys with a prefix after a revision.
-    pub(crate) fn watch_prefix_after(&self, prefix: String, revision: u64) -> RawWatch {
-        self.watch(v1::WatchRequest { prefix, ..after(revision) })
+    /// Watches the changes after a revision in the smallest range that has all these keys.
+    pub(crate) fn watch_span_after<'a>(
+        &self,
+        keys: impl Iterator<Item = &'a [u8]> + Clone,
+        revision: u64,
+    ) -> RawWatch {
+        let start_bytes = keys.clone().min().unwrap_or_default().to_vec().into();
+        let end_bytes = [keys.max().unwrap_or_default(), b"\0"].concat().into();
+        self.watch(v1::WatchRequest { start_bytes, end_bytes, ..after(revision) })
     }
 }
 

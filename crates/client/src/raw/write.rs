@@ -1,18 +1,19 @@
 //! Writes and their retries. A write is applied at most once, however often it is sent.
 
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use lograft_types::lock_key;
 use prost::Message;
 use tokio::time::Instant;
 
 use super::call::{Call, cluster_of, decode, header_of};
 use super::failure::Failure;
 use super::{Backoff, Cause, Error, RawClient, v1};
-use crate::retry::Logger;
+use crate::retry::{Logger, wall_clock};
 use crate::{Level, Outcome};
 use lograft_net::wording::format_rounded;
 
@@ -56,6 +57,17 @@ pub(super) struct DrawnGrant {
 /// The revocation of a lease with a random id. The id is never reused, so retries are safe.
 pub(super) struct DrawnRevoke(pub(super) v1::RevokeRequest);
 
+/// Returns an id that is positive as an `i64`, for languages without unsigned integers. If `is_ordered`, it begins with
+/// the time, in steps of 128 µs, which wrap around every few hours.
+fn draw_lease_id(is_ordered: bool) -> u64 {
+    const RANDOM_BITS: u32 = 36;
+    if !is_ordered || lograft_net::simulated().is_some() {
+        return rand::random_range(1..=i64::MAX as u64);
+    }
+    let steps = wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros() as u64 / 128;
+    (steps << RANDOM_BITS | rand::random_range(1..1 << RANDOM_BITS)) & i64::MAX as u64
+}
+
 impl Write for DrawnGrant {
     fn encoded(&self) -> Bytes {
         self.request.encoded()
@@ -66,11 +78,11 @@ impl Write for DrawnGrant {
     }
 
     fn renew(&mut self) {
-        // Keep the id positive as an i64, for languages without unsigned integers.
-        let before = std::mem::replace(&mut self.request.id, rand::random_range(1..=i64::MAX as u64));
+        let id = draw_lease_id(lock_key::slots(&self.request.lock_value) > 1);
+        let before = std::mem::replace(&mut self.request.id, id);
         if before != 0 {
             let client = self.client.clone();
-            // The lease has no keys. If revoking fails, it expires on its own.
+            // If revoking fails, it expires on its own.
             tokio::spawn(async move { drop(client.revoke_drawn(before).await) });
         }
     }
@@ -380,6 +392,15 @@ fn still_unknown(unknown: Cause, retry: &Error) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn ordered_lease_ids_are_neighbors_but_not_equal() {
+        let [first, second] = [true; 2].map(draw_lease_id);
+        assert_ne!(first, second);
+        // Within a minute, also where the time wraps around.
+        let distance = (second >> 36).wrapping_sub(first >> 36) & ((1 << 27) - 1);
+        assert!(distance < 60_000_000 / 128, "{first:x} {second:x}");
+    }
 
     #[test]
     fn a_write_whose_response_is_garbage_has_an_unknown_outcome() {

@@ -123,8 +123,15 @@ fn a_delete_event_has_only_a_previous_value() {
 }
 
 fn leases() -> v1::LeaseListResponse {
-    let lease =
-        v1::LeaseInfo { id: 7, ttl_ms: 9, owner: "ann".into(), name: "job".into(), granted_s: 5, keys: None };
+    let lease = v1::LeaseInfo {
+        id: 7,
+        ttl_ms: 9,
+        owner: "ann".into(),
+        name: "job".into(),
+        granted_s: 5,
+        keys: None,
+        left_ms: None,
+    };
     v1::LeaseListResponse { header: HEADER, leases: vec![lease, Default::default()], more: false }
 }
 
@@ -133,7 +140,10 @@ fn the_id_of_a_lease_is_text() {
     let header = HEADER;
     let id = 7;
     let ttl_ms = 9;
-    assert_written(&v1::GrantResponse { header, id, ttl_ms }, r#"{HEADER,"id":"7","ttl_ms":9}"#);
+    assert_written(
+        &v1::GrantResponse { header, id, ttl_ms, ..Default::default() },
+        r#"{HEADER,"id":"7","ttl_ms":9}"#,
+    );
     assert_written(&v1::KeepAliveResponse { header, id, ttl_ms }, r#"{HEADER,"id":"7","ttl_ms":9}"#);
     assert_written(&v1::RevokeResponse { header, deleted: 0 }, r#"{HEADER,"deleted":0}"#);
     let time = v1::TimeToLiveResponse { header, id, ttl_ms, ..Default::default() };

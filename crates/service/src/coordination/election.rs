@@ -126,6 +126,27 @@ impl Service {
         let _ = timeout(WITHDRAW_TIMEOUT, self.0.campaigns_end.closed()).await;
     }
 
+    /// Puts a new lease into the queue of `name`, without waiting for its turn. Returns whether the queue has no other
+    /// key.
+    ///
+    /// # Errors
+    /// Fails like [`Self::txn`].
+    pub async fn join_queue(
+        &self,
+        context: &RequestContext,
+        name: &str,
+        lease: LeaseId,
+        value: Bytes,
+    ) -> Result<Reply<bool>, Error> {
+        let key = lograft_types::lock_key::candidate(name, lease).into();
+        let set = Op::Set { key, value: Some(value), lease: Attachment::To(lease), prev_kv: false };
+        let others = Op::List(first_key(queue(name.as_bytes())));
+        let txn = Txn { success: vec![others, set], ..Txn::default() };
+        let Reply { header, value } = self.txn(context, txn, None, Consistency::Linearizable).await?;
+        let is_alone = matches!(value.effects.first(), Some(OpEffect::Listed(page)) if page.items.is_empty());
+        Ok(Reply { header, value: is_alone })
+    }
+
     /// Returns the key and value of the oldest candidate of `name`, if there is one.
     ///
     /// # Errors

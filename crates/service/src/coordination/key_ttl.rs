@@ -99,7 +99,6 @@ impl Service {
         range: KeyRange,
     ) -> Result<Reply<Listed<ListedTtl>>, Error> {
         validate::range(&range, self.limits())?;
-        let concurrency = self.limits().max_pending_requests.div_ceil(PENDING_PARTS);
         let mut view = self.scan(context, Permission::Read(&range), Consistency::Linearizable).await?;
         // The queries below are part of the turn.
         let _work = view.work.take();
@@ -107,24 +106,43 @@ impl Service {
         let size_bytes = page.items.iter().map(|item| item.key.len() + PAIR_OVERHEAD_BYTES).sum();
         let Reply { header, value: mut page } = view.reply(context, size_bytes, page).await?;
 
-        // Only the leader knows the lease clock. If it is far away, the page ends early rather than times out.
-        let halfway = Instant::now() + context.deadline.saturating_duration_since(Instant::now()) / 2;
         let own: Vec<_> = (0..page.items.len()).filter(|at| page.items[*at].own.is_some()).collect();
-        for (round, positions) in own.chunks(concurrency).enumerate() {
-            if round > 0 && Instant::now() >= halfway {
-                page.items.truncate(positions[0]);
-                page.more = true;
-                break;
-            }
-            let query = |at: &usize| self.lease_time(context, page.items[*at].lease, LeaseAction::Query);
-            let times = try_join_all(positions.iter().map(query)).await?;
-            for (at, time) in positions.iter().zip(times) {
-                if let Some(own) = &mut page.items[*at].own {
-                    own.left_ms = time.value.map_or(0, |time| time.left_ms);
-                }
+        let leases: Vec<_> = own.iter().map(|at| page.items[*at].lease).collect();
+        let times = self.times_left_ms(context, &leases).await?;
+        for (at, left_ms) in own.iter().zip(&times) {
+            if let Some(own) = &mut page.items[*at].own {
+                own.left_ms = *left_ms;
             }
         }
+        if let Some(unasked) = own.get(times.len()) {
+            page.items.truncate(*unasked);
+            page.more = true;
+        }
         Ok(Reply { header, value: page })
+    }
+
+    /// Returns what is left of leases that the caller was allowed to list, or 0 for one that has ended. Only the leader
+    /// knows that. If it is far away, the result lacks the last leases, rather than times out.
+    ///
+    /// # Errors
+    /// Fails if no leader responds in time.
+    pub async fn times_left_ms(
+        &self,
+        context: &RequestContext,
+        leases: &[LeaseId],
+    ) -> Result<Vec<u64>, Error> {
+        let concurrency = self.limits().max_pending_requests.div_ceil(PENDING_PARTS);
+        let halfway = Instant::now() + context.deadline.saturating_duration_since(Instant::now()) / 2;
+        let mut all = Vec::new();
+        for round in leases.chunks(concurrency) {
+            let times =
+                try_join_all(round.iter().map(|lease| self.lease_time(context, *lease, LeaseAction::Query)));
+            all.extend(times.await?.into_iter().map(|time| time.value.map_or(0, |time| time.left_ms)));
+            if Instant::now() >= halfway {
+                break;
+            }
+        }
+        Ok(all)
     }
 }
 

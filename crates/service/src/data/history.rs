@@ -218,6 +218,20 @@ impl View {
     }
 }
 
+/// Lets a page have as many keys of the average size as fit, with their overhead, into [`MAX_LIST_BYTES`].
+fn enlarge(selection: &mut Selection, store: &Store) {
+    /// The assumed size of a key without its value.
+    const KEY_BYTES: usize = 64;
+    let usage = store.usage(&selection.range);
+    let pair_bytes = (usage.bytes / usage.keys.max(1)) as usize;
+    let pair_bytes = if selection.keys_only { pair_bytes.min(KEY_BYTES) } else { pair_bytes };
+    let limit = MAX_LIST_BYTES / (pair_bytes.max(KEY_BYTES / 4) + PAIR_OVERHEAD_BYTES);
+    if limit > selection.limit as usize {
+        selection.limit = limit as u32;
+        selection.max_bytes = MAX_LIST_BYTES - limit * PAIR_OVERHEAD_BYTES;
+    }
+}
+
 impl Service {
     /// Reads one key as of a revision.
     ///
@@ -239,7 +253,7 @@ impl Service {
         view.reply(context, value.as_ref().map_or(0, KeyValue::size_bytes), value).await
     }
 
-    /// Lists one page of keys as of a revision.
+    /// Lists one page of keys as of a revision. Only its size limits a page that `is_large`.
     ///
     /// # Errors
     /// Fails like [`Self::list`], or if the revision was compacted or does not exist yet.
@@ -248,11 +262,15 @@ impl Service {
         context: &RequestContext,
         mut selection: Selection,
         revision: Revision,
+        is_large: bool,
         consistency: Consistency,
     ) -> Result<Reply<Page>, Error> {
         validate::selection(&mut selection, MAX_LIST_BYTES, self.limits())?;
         let view = self.scan(context, Permission::Read(&selection.range), consistency).await?;
         let revision = view.revision(Some(revision))?;
+        if is_large && !self.lacks_memory() {
+            enlarge(&mut selection, &view.store);
+        }
         let read = move |store: &Store, _: &KeyRange| store.page_at(&selection, revision);
         let page = view.read(context, revision, view.scan_cost_bytes(), read).await?;
         view.reply(context, page_bytes(&page), page).await

@@ -14,9 +14,13 @@ use super::{compacted, copy_range, lagging, size_bytes};
 use crate::stream::StreamPermission;
 use crate::{Error, RequestContext, ResponsePermit, Service, validate};
 
-/// How long a watch that has caught up accumulates changes before its next batch. Without this delay, a thousand
-/// watches of a busy key would cost more CPU time than the writes.
-const BATCH_INTERVAL: Duration = Duration::from_millis(10);
+/// A watch that has caught up accumulates changes for this long per busy watch of the node, up to [`MAX_BATCH_INTERVAL`].
+/// Without that delay, a thousand watches of a busy key would cost more CPU time than the writes.
+const BATCH_INTERVAL_PER_WATCH: Duration = Duration::from_micros(100);
+const MAX_BATCH_INTERVAL: Duration = Duration::from_millis(10);
+
+/// A timer would round a shorter delay up.
+const MIN_BATCH_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Where a watch starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -143,7 +147,10 @@ impl SingleWatch {
         if let Some(sent_at) = self.sent_at
             && std::mem::take(&mut self.is_caught_up)
         {
-            sleep_until(sent_at + BATCH_INTERVAL).await;
+            let interval = BATCH_INTERVAL_PER_WATCH * self.watch.feed().busy_watches() as u32;
+            if interval >= MIN_BATCH_INTERVAL {
+                sleep_until(sent_at + interval.min(MAX_BATCH_INTERVAL)).await;
+            }
         }
         let (changes, permit) = self.next_changes().await?;
 

@@ -22,8 +22,9 @@ pub(super) const BATCH_KEYS: usize = 96;
 /// The size of a transaction's keys and values: half of the default `--max-request-bytes`.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// Enough transactions in flight to share disk syncs, and few enough to leave capacity for other clients.
-const CONCURRENT_BATCHES: usize = 8;
+/// The transactions in flight, and their size: enough to fill a distant link, and a small part of what a node admits.
+const CONCURRENT_BATCHES: usize = 64;
+const CONCURRENT_BYTES: usize = 8 << 20;
 
 /// What an import has written.
 #[derive(Debug, Default)]
@@ -69,12 +70,15 @@ pub(super) async fn apply(
     let bar = output::progress_bar("write", changes.len() as u64, "{prefix} [{bar:40}] {pos}/{len} keys");
     let mut waiting = batches(changes);
     let mut in_flight = FuturesUnordered::new();
+    let mut in_flight_bytes = 0;
+    let mut writing_batches = 0;
     let mut applied = Applied::default();
     loop {
         while applied.failure.is_none()
             && in_flight.len() < CONCURRENT_BATCHES
-            // Remove keys only after all earlier batches have succeeded.
-            && let Some(mut batch) = waiting.pop_front_if(|batch| in_flight.is_empty() || !has_removals(batch))
+            && in_flight_bytes < CONCURRENT_BYTES
+            // Remove keys only after all others have been written.
+            && let Some(mut batch) = waiting.pop_front_if(|batch| writing_batches == 0 || !has_removals(batch))
         {
             let guards = if batch.len() == changes.len() { &guards[..] } else { &[] };
             let now = Instant::now();
@@ -82,6 +86,8 @@ pub(super) async fn apply(
                 .expired
                 .extend(batch.extract_if(.., |change| change.expires.is_some_and(|end| end <= now)));
             if !batch.is_empty() {
+                in_flight_bytes += batch.iter().map(size_bytes).sum::<usize>();
+                writing_batches += usize::from(has_writes(&batch));
                 in_flight.push(async move { (attempt(client, &batch, guards).await, batch) });
             }
         }
@@ -94,6 +100,8 @@ pub(super) async fn apply(
             finished = in_flight.next() => finished,
         };
         let Some((result, mut batch)) = finished else { break };
+        in_flight_bytes -= batch.iter().map(size_bytes).sum::<usize>();
+        writing_batches -= usize::from(has_writes(&batch));
         match result {
             Ok(Attempt::Written { revision }) => {
                 applied.revisions.push(revision);
@@ -157,24 +165,31 @@ fn has_removals(batch: &[Change]) -> bool {
     batch.last().is_some_and(|change| change.action == Action::Remove)
 }
 
+fn has_writes(batch: &[Change]) -> bool {
+    batch.first().is_some_and(|change| change.action != Action::Remove)
+}
+
+/// The key occurs in the comparison and in the operation.
+fn size_bytes(change: &Change) -> usize {
+    change.writes().map(|write| 2 * write.key.len() + write.value.len()).sum()
+}
+
 /// Divides the changes into transactions.
 pub(super) fn batches(changes: &[Change]) -> VecDeque<Vec<Change>> {
     let mut batches = VecDeque::<Vec<Change>>::new();
+    let mut batch_keys = 0;
     let mut batch_bytes = 0;
     for change in changes {
-        // The key occurs in the comparison and in the operation.
-        let size_bytes: usize = change.writes().map(|write| 2 * write.key.len() + write.value.len()).sum();
-        batch_bytes += size_bytes;
+        batch_keys += change.writes().count();
+        batch_bytes += size_bytes(change);
         match batches.back_mut() {
-            Some(batch)
-                if batch.iter().chain([change]).flat_map(Change::writes).count() <= BATCH_KEYS
-                    && batch_bytes <= BATCH_BYTES =>
-            {
+            Some(batch) if batch_keys <= BATCH_KEYS && batch_bytes <= BATCH_BYTES => {
                 batch.push(change.clone())
             }
             _ => {
                 batches.push_back(vec![change.clone()]);
-                batch_bytes = size_bytes;
+                batch_keys = change.writes().count();
+                batch_bytes = size_bytes(change);
             }
         }
     }

@@ -47,7 +47,9 @@ pub(super) fn is_typed_in_1_1(plain: &str) -> bool {
         let date = r"[0-9]{4}-[0-9]{2}-[0-9]{2}([Tt ]+[0-9]{1,2}:[0-9]{2}:[0-9]{2}[-+:. 0-9Z]*)?";
         Regex::new(&format!("^({boolean}|{number}|{date})$")).expect("a valid pattern")
     });
-    TYPED.is_match(plain)
+    // Most files never need the pattern, which takes longer to compile than they take to read.
+    (plain.len() <= 3 || plain.starts_with(|first: char| first.is_ascii_digit() || "+-".contains(first)))
+        && TYPED.is_match(plain)
 }
 
 /// Reads the selected document, or the only one. Empty documents do not count.

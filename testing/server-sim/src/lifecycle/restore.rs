@@ -42,7 +42,12 @@ impl Metadata {
         while retry(|| client.keep_alive(LEASE)).await.ttl_ms == 0 {
             drop(
                 client
-                    .grant(v1::GrantRequest { id: LEASE, ttl_ms: 3_600_000, name: "kept".to_owned() })
+                    .grant(v1::GrantRequest {
+                        id: LEASE,
+                        ttl_ms: 3_600_000,
+                        name: "kept".to_owned(),
+                        ..Default::default()
+                    })
                     .await,
             );
         }
