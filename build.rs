@@ -27,7 +27,8 @@ const ETCD_PROTOS: [&str; 5] =
 const PACKAGE: &str = "lograft.v1.";
 
 /// The requests that are accepted as HTTP bodies. Only these and their nested messages get deserializers.
-const BODIES: [&str; 4] = ["TxnRequest", "LoginRequest", "ChangeAuthRequest", "MemberChangeRequest"];
+const BODIES: [&str; 5] =
+    ["TxnRequest", "ApplyRequest", "LoginRequest", "ChangeAuthRequest", "MemberChangeRequest"];
 
 /// The responses without a JSON form. All other responses and their nested messages get serializers.
 const WITHOUT_JSON: [&str; 2] = ["BackupChunk", "PipelineResponse"];
@@ -39,9 +40,10 @@ type Fields = &'static [(&'static str, &'static [&'static str])];
 const OMITTED_IF_DEFAULT: Fields = &[
     ("KeyValue", &["lease"]),
     ("DeleteRangeResponse", &["prev_kvs", "more"]),
-    ("WatchResponse", &["coalesced", "restart", "fragment", "lineage_id"]),
+    ("WatchResponse", &["coalesced", "restart", "fragment", "lineage_id", "more_prefixes"]),
     ("Event", &["cause"]),
-    ("Change", &["cause"]),
+    ("Change", &["cause", "message"]),
+    ("Schema", &["overrides"]),
     ("ChangesResponse", &["next_page_token", "compacted_through"]),
     ("KeyVersion", &["lease", "value_compacted"]),
     ("UndoKey", &["deadline_lost"]),
@@ -77,6 +79,7 @@ const REQUIRED: Fields = &[
     ("PromoteMember", &["member"]),
     ("RemoveMember", &["member"]),
     ("UpdateMember", &["member"]),
+    ("Schema", &["prefix", "json"]),
     ("Role", &["name"]),
     ("User", &["name"]),
     ("Token", &["sha256"]),
@@ -86,9 +89,9 @@ const REQUIRED: Fields = &[
 
 /// Fields that are rejected in a request, because they belong to the enclosing transaction or to a response.
 const REFUSED: Fields = &[
-    ("SetRequest", &["if_mod_revision", "if_lease", "request_id", "issued_revision"]),
-    ("DeleteRequest", &["if_mod_revision", "if_lease", "request_id", "issued_revision"]),
-    ("DeleteRangeRequest", &["limit", "if_lease", "request_id", "issued_revision"]),
+    ("SetRequest", &["if_mod_revision", "if_lease", "request_id", "issued_revision", "message"]),
+    ("DeleteRequest", &["if_mod_revision", "if_lease", "request_id", "issued_revision", "message"]),
+    ("DeleteRangeRequest", &["limit", "if_lease", "request_id", "issued_revision", "message"]),
     ("Token", &["created_s", "expires_s"]),
     ("RateLimit", &["refusals"]),
 ];
@@ -102,7 +105,7 @@ const NULLABLE: Fields = &[
 ];
 
 /// Messages that a handwritten `check_MESSAGE` function in `src/json.rs` validates after parsing.
-const CHECKED_BY_HAND: [&str; 2] = ["SetRequest", "ChangeAuthRequest"];
+const CHECKED_BY_HAND: [&str; 3] = ["SetRequest", "KeyChange", "ChangeAuthRequest"];
 
 /// Messages with a password or a token. `src/lib.rs` gives them a `Debug` that omits it.
 const WITH_SECRETS: [&str; 3] = ["LoginRequest", "LoginResponse", "Password"];

@@ -85,6 +85,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         CliCommand::Txn(args) => read_write::txn::run(&args),
         CliCommand::Export(args) => configuration::export::export(&args),
         CliCommand::Import(args) => configuration::import::import(&args),
+        CliCommand::Schema(subcommand) => configuration::schema::run_subcommand(&subcommand),
         CliCommand::Du(args) => observe::du::du(&args),
         CliCommand::Cp(args) => run_to_completion(copy(&args, Operation::Copy)),
         CliCommand::Mv(args) => run_to_completion(copy(&args, Operation::Move)),

@@ -24,7 +24,7 @@ Exit codes:
   4    `get --fail` or `ttl`: key not found
   5    interrupted; or an endpoint does not respond or is starting (`status`), or is unhealthy (`health`)
   6    `serve`: the node was removed or superseded, or its data directory is a stale copy; do not restart it
-  7    `lock` or `elect`: still held by another client when --command-timeout expired
+  7    `lock` or `elect`: still held by another client after --command-timeout, or with --no-wait
   8    a condition failed: --if-mod-revision, --if-value, --if-lease, a `txn` comparison, an `edit` conflict
   128  bad arguments or configuration";
 
@@ -144,6 +144,14 @@ impl ClientArgs {
             |given: &Option<OsString>| given.as_ref().filter(|path| !path.is_empty()).map(PathBuf::from);
         TlsFiles { cacert: path(&self.cacert), cert: path(&self.own_cert), key: path(&self.own_key) }
     }
+}
+
+/// The flag of the subcommands that change keys.
+#[derive(Clone, Debug, Args)]
+pub struct MessageArg {
+    /// Why the change is made; the history and the audit log show it
+    #[arg(short, long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+    pub message: String,
 }
 
 /// Rejects a path argument that is, or lies below, a dangling symbolic link.

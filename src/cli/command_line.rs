@@ -32,6 +32,7 @@ use super::configuration::export::ExportArgs;
 use super::configuration::history::{CompactArgs, DiffArgs, HistoryArgs};
 use super::configuration::import::ImportArgs;
 use super::configuration::import::copy::CopyArgs;
+use super::configuration::schema::{SCHEMA_NOTES, SchemaCommand};
 use super::configuration::undo::UndoArgs;
 use super::coordinate::lease::{LEASE_NOTES, LeaseCommand};
 use super::coordinate::lock::{ElectArgs, GIVE_UP, LockArgs};
@@ -211,6 +212,9 @@ pub enum CliCommand {
     Export(ExportArgs),
     /// Load keys from an export, a YAML, JSON or env file, Consul, etcd or a backup
     Import(ImportArgs),
+    /// Set, print, list or delete the JSON Schemas that the keys of prefixes must fit
+    #[command(subcommand, after_help = SCHEMA_NOTES)]
+    Schema(SchemaCommand),
     /// Copy a key or a prefix
     Cp(CopyArgs),
     /// Move a key or a prefix

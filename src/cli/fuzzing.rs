@@ -73,6 +73,7 @@ pub fn arguments(bytes: &[u8]) -> &'static str {
         | CliCommand::Role(_)
         | CliCommand::User(_)
         | CliCommand::Token(_)
+        | CliCommand::Schema(_)
         | CliCommand::Limit(_) => "auth",
         CliCommand::Log(_)
         | CliCommand::Verify(_)

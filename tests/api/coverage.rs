@@ -103,6 +103,7 @@ fn the_write_table_covers_all_writes_of_keys() {
         "Kv.Tree",
         "Kv.Search",
         "Kv.Usage",
+        "Kv.Schemas",
         "GetRequest.serializable",
         "GetRequest.revision",
         "ListRequest.",
@@ -110,8 +111,16 @@ fn the_write_table_covers_all_writes_of_keys() {
     let other_services = ["History.", "Lease.", "Cluster.", "Auth."];
     // The model cannot predict the id of the lease: see `in_process::ttl`.
     let ttl = "SetRequest.ttl_ms";
+    // The model has neither a history nor schemas: see `processes::import_export`.
+    let settings = [
+        "Kv.Apply",
+        "SetRequest.message",
+        "DeleteRequest.message",
+        "DeleteRangeRequest.message",
+        "TxnRequest.message",
+    ];
     let calls = writes::cases().into_iter().map(|case| case.call(1, Some("id")));
-    assert_covers(methods(), calls, &[&reads[..], &other_services, &[PIPELINE, ttl]].concat());
+    assert_covers(methods(), calls, &[&reads[..], &other_services, &settings, &[PIPELINE, ttl]].concat());
 }
 
 #[test]
@@ -126,8 +135,16 @@ fn the_watch_table_covers_all_options() {
         "Kv.Tree",
         "Kv.Search",
         "Kv.Usage",
+        "Kv.Apply",
+        "Kv.Schemas",
     ];
     let other_services = ["History.", "Lease.", "Cluster.", "Auth."];
+    // The model has one range for each watch: see the overrides in `processes::import_export`.
+    let more_prefixes = "WatchRequest.more_prefixes";
     let calls = watches::cases().into_iter().map(|(call, _)| watches::resumed(&call, "position"));
-    assert_covers(methods(), calls, &[&other_methods[..], &other_services, &[PIPELINE]].concat());
+    assert_covers(
+        methods(),
+        calls,
+        &[&other_methods[..], &other_services, &[PIPELINE, more_prefixes]].concat(),
+    );
 }

@@ -18,6 +18,8 @@ fn route(call: &Call) -> &'static str {
         "Kv/List" => "GET /v1/kv",
         "Kv/DeleteRange" => "DELETE /v1/kv",
         "Kv/Txn" => "POST /v1/txn",
+        "Kv/Apply" => "POST /v1/apply",
+        "Kv/Schemas" => "GET /v1/schemas",
         "Kv/Watch" => "GET /v1/watch",
         "Kv/Tree" => "GET /v1/tree",
         "Kv/Usage" => "GET /v1/usage",
@@ -60,7 +62,7 @@ fn route(call: &Call) -> &'static str {
 }
 
 pub(crate) fn has_json_body(call: &Call) -> bool {
-    matches!(call.name, "Kv/Txn" | "Cluster/MemberChange" | "Auth/Change" | "Auth/Login")
+    matches!(call.name, "Kv/Txn" | "Kv/Apply" | "Cluster/MemberChange" | "Auth/Change" | "Auth/Login")
 }
 
 /// Encodes a request.
@@ -80,6 +82,7 @@ pub(crate) fn request(call: &Call, token: Option<&str>) -> Request {
             (Value::Bytes(bytes), _) => bytes.to_vec(),
             (Value::EnumNumber(_), Json::String(name)) => name.to_lowercase().into_bytes(),
             (Value::String(text), _) => text.clone().into_bytes(),
+            (Value::List(items), _) if let [Value::String(text)] = &items[..] => text.clone().into_bytes(),
             _ => json.to_string().into_bytes(),
         };
         let text = String::from_utf8_lossy(&raw);

@@ -141,6 +141,8 @@ pub(crate) fn cases(position: &str) -> Vec<Case> {
     cases.push(case("Kv/Usage", "prefix:'k/' serializable:true", READS));
     cases.push(case("Kv/Search", "prefix:'k/' text:'e' serializable:true", READS));
     cases.push(case("History/Changes", "prefix:'k/' user:'ann' no_locks:true", READS));
+    cases.push(case("Kv/Watch", "prefix:'other' more_prefixes:'k/'", &[READ, OTHER_KEYS]));
+    cases.extend(apply_cases());
     cases.extend(history_cases());
     cases.extend(lease_cases());
     cases.extend(etcd::cases());
@@ -224,7 +226,7 @@ fn key_cases() -> Vec<Case> {
         ("Kv/Txn", "success{get{key:'k/key'}}", READS),
     ] {
         id += 1;
-        let options = ["", "if_lease:7", &format!("request_id:'{id}' issued_revision:1")];
+        let options = ["", "if_lease:7 message:'why'", &format!("request_id:'{id}' issued_revision:1")];
         cases.extend(product(&[&[request], &options]).iter().map(|request| case(method, request, needs)));
     }
     for (method, route) in [("Kv/Set", "PUT /v1/kv/{key}"), ("Kv/Delete", "DELETE /v1/kv/{key}")] {
@@ -244,6 +246,25 @@ fn key_cases() -> Vec<Case> {
     }
     cases.push(case("Kv/List", "prefix:'k/'", READS).over_http("HEAD /v1/kv", ""));
     cases
+}
+
+fn apply_cases() -> Vec<Case> {
+    let apply = |request, needs| case("Kv/Apply", request, needs);
+    let schema = "set_schema{prefix:'ks/' json:'{}' overrides:'ko/'}";
+    vec![
+        apply("changes{key:'k/key' value:'v' ttl_ms:3600000 if_mod_revision:1} message:'why'", WRITES),
+        apply("changes{key:'k/key' delete:true} request_id:'apply' issued_revision:1", WRITES),
+        apply("changes{key:'k/key' value:'v'} dry_run:true", READS),
+        apply("changes{key:'other' value:'v'} compare{key:'k/key' value:'guess'}", &[READ, OTHER_KEYS]),
+        apply(
+            "changes{key:'other' value:'v'} compare{prefix:'k/' version:1} dry_run:true",
+            &[READ, OTHER_KEYS],
+        ),
+        apply(schema, READS_AND_WRITES),
+        apply("set_schema{prefix:'other/' json:'{}' overrides:'kp/'} dry_run:true", &[READ, OTHER_KEYS]),
+        apply("delete_schema:'ks/'", READS_AND_WRITES).after(&[("Kv/Apply", schema)]),
+        case("Kv/Schemas", "prefix:'k' start_after:'k'", ANY_USER),
+    ]
 }
 
 /// An undo also needs to write the keys of its plan, which only a reader can see. These plans are empty; the tests in
@@ -267,7 +288,7 @@ fn history_cases() -> Vec<Case> {
     }
     add("History/Changes", &[&ranges[..1], &changes]);
     add("History/Diff", &[&ranges[..1], &["from_revision:1"], &diffs]);
-    add("History/Undo", &[&ranges[..1], &["revision:1"], &["", "dry_run:true"]]);
+    add("History/Undo", &[&ranges[..1], &["revision:1"], &["", "dry_run:true message:'why'"]]);
     // The error for a future revision contains the current one, so the denial must come first.
     let future =
         |method, request, needs| Case { permitted: Code::OutOfRange, ..case(method, request, needs) };

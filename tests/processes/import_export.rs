@@ -3,6 +3,8 @@
 mod deadlines;
 mod files;
 mod mistakes;
+mod schemas;
+mod settings;
 mod workflow;
 
 use std::collections::BTreeMap;
@@ -502,24 +504,36 @@ async fn prune_is_planned_atomic_and_reversible_and_spares_leased_keys() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_key_that_changes_during_the_import_is_left_alone() {
-    let store = Store::start(&[]).await;
-    store.reset(&pairs(&[("app/changed", "1"), ("app/deleted", "1"), ("app/pruned", "1")])).await;
-    // The limits are checked with the longest key and the largest value, so only the write contains HOLD.
-    let file =
-        r#"{"app/a":"HOLD","app/changed":"imported","app/created":"imported","app/deleted":"imported"}"#;
-    let (import, release) = store.held("import - --prefix app/ --prune -w json", file).await;
-    let theirs = [("app/changed", "theirs"), ("app/created", "theirs"), ("app/pruned", "theirs")];
-    store.reset(&pairs(&theirs)).await;
-    drop(release);
+async fn a_key_that_changes_during_an_import_stops_it_or_is_left_alone_by_a_large_one() {
+    for (more_keys, added) in [(0, 0), (10_000, 10_001)] {
+        let store = Store::start(&[]).await;
+        store.reset(&pairs(&[("app/changed", "1"), ("app/deleted", "1"), ("app/pruned", "1")])).await;
+        // The limits are checked with the longest key and the largest value, so only the write contains HOLD.
+        let keys = [
+            ("app/a", "HOLD"),
+            ("app/changed", "imported"),
+            ("app/created", "imported"),
+            ("app/deleted", "imported"),
+        ];
+        let file = keys.map(|(key, value)| json!({"key": key, "value": value}).to_string() + "\n").concat();
+        let file = file + &numbered("app/more", more_keys, "v");
+        let (import, release) = store.held("import - --prefix app/ --prune -w json", &file).await;
+        let theirs = [("app/changed", "theirs"), ("app/created", "theirs"), ("app/pruned", "theirs")];
+        store.reset(&pairs(&theirs)).await;
+        drop(release);
 
-    let (code, report, errors) = finish(import);
-    assert_eq!(code, CONDITION_FAILED, "{errors}");
-    let report: Value = serde_json::from_str(&report).expect("JSON");
-    let skipped: Vec<_> = report["skipped"].as_array().expect("keys").iter().map(|key| &key["key"]).collect();
-    assert_eq!(skipped, ["app/changed", "app/created", "app/deleted", "app/pruned"]);
-    assert_eq!([&report["added"], &report["changed"], &report["removed"]], [1, 0, 0]);
-    assert_eq!(store.pairs("").await, pairs(&[&theirs[..], &[("app/a", "HOLD")]].concat()));
+        let (code, report, errors) = finish(import);
+        assert_eq!(code, CONDITION_FAILED, "{errors}");
+        let report: Value = serde_json::from_str(&report).expect("JSON");
+        let skipped: Vec<_> =
+            report["skipped"].as_array().expect("keys").iter().map(|key| &key["key"]).collect();
+        assert_eq!(skipped, ["app/changed", "app/created", "app/deleted", "app/pruned"]);
+        assert_eq!([&report["added"], &report["changed"], &report["removed"]], [added, 0, 0]);
+        let mut stored = store.pairs("").await;
+        assert_eq!(stored.len(), theirs.len() + added);
+        stored.retain(|_, value| value == b"theirs");
+        assert_eq!(stored, pairs(&theirs));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -231,11 +231,12 @@ impl Client {
         ttl: Option<Seconds>,
         keep_lease: bool,
         fenced_by: Option<&Hold>,
+        message: &str,
     ) -> PyResult<Call> {
         at_most_one("if_revision and if_absent", &[if_revision.is_some(), if_absent])?;
         at_most_one("lease, ttl and keep_lease", &[lease.is_some(), ttl.is_some(), keep_lease])?;
         let session = self.session(py)?;
-        let mut set = session.client.set(key, value);
+        let mut set = session.client.with_message(message).set(key, value);
         if let Some(Number(revision)) = if_revision {
             set = set.if_revision(revision);
         }
@@ -267,9 +268,10 @@ impl Client {
         if_revision: Option<Number>,
         if_value: Option<Data>,
         fenced_by: Option<&Hold>,
+        message: &str,
     ) -> PyResult<Call> {
         let session = self.session(py)?;
-        let mut delete = session.client.delete(key);
+        let mut delete = session.client.with_message(message).delete(key);
         if let Some(Number(revision)) = if_revision {
             delete = delete.if_revision(revision);
         }
@@ -282,14 +284,34 @@ impl Client {
         Ok(Call::start(session.runtime, async move { Ok(delete.await?) }))
     }
 
-    fn delete_prefix(&self, py: Python<'_>, prefix: Data) -> PyResult<Call> {
+    fn delete_prefix(&self, py: Python<'_>, prefix: Data, message: &str) -> PyResult<Call> {
         let session = self.session(py)?;
-        Ok(Call::start(session.runtime, async move { Ok(session.client.delete_prefix(prefix).await?) }))
+        let client = session.client.with_message(message);
+        Ok(Call::start(session.runtime, async move { Ok(client.delete_prefix(prefix).await?) }))
     }
 
-    fn update(&self, py: Python<'_>, key: Data, ttl: Option<Seconds>) -> PyResult<Call> {
+    fn set_schema(&self, py: Python<'_>, prefix: String, json: String, overrides: String) -> PyResult<Call> {
         let session = self.session(py)?;
-        Ok(Update::start(session.runtime, session.client.clone(), key, ttl.map(|ttl| ttl.0)))
+        let request = session.client.set_schema(prefix, json).overrides(overrides);
+        Ok(Call::start(session.runtime, async move { Ok(request.await?) }))
+    }
+
+    fn delete_schema(&self, py: Python<'_>, prefix: String) -> PyResult<Call> {
+        let session = self.session(py)?;
+        Ok(Call::start(session.runtime, async move { Ok(session.client.delete_schema(prefix).await?) }))
+    }
+
+    fn schemas(&self, py: Python<'_>, prefix: Data) -> PyResult<Call> {
+        let session = self.session(py)?;
+        Ok(Call::start(session.runtime, async move {
+            let schemas = session.client.schemas(prefix).await?.into_iter();
+            Ok(schemas.map(|schema| (schema.prefix, schema.json, schema.overrides)).collect::<Vec<_>>())
+        }))
+    }
+
+    fn update(&self, py: Python<'_>, key: Data, ttl: Option<Seconds>, message: &str) -> PyResult<Call> {
+        let session = self.session(py)?;
+        Ok(Update::start(session.runtime, session.client.with_message(message), key, ttl.map(|ttl| ttl.0)))
     }
 
     fn ttl(&self, py: Python<'_>, key: Data) -> PyResult<Call> {
@@ -314,9 +336,11 @@ impl Client {
         conditions: Vec<PyRef<'_, Condition>>,
         operations: Vec<Operation>,
         fenced_by: Option<&Hold>,
+        message: &str,
     ) -> PyResult<Call> {
         let session = self.session(py)?;
-        let mut txn = operations.into_iter().try_fold(session.client.txn(), add_operation)?;
+        let mut txn =
+            operations.into_iter().try_fold(session.client.with_message(message).txn(), add_operation)?;
         for condition in conditions {
             txn = txn.when(condition.0.clone());
         }
@@ -370,11 +394,12 @@ impl Client {
         &self,
         py: Python<'_>,
         prefix: Data,
+        overrides: Vec<String>,
         file: Option<PathBuf>,
         parses: bool,
     ) -> PyResult<(Call, Option<Parser>)> {
         let session = self.session(py)?;
-        let mut request = session.client.mirror(prefix);
+        let mut request = session.client.mirror(prefix).overrides(overrides);
         if let Some(path) = file {
             request = request.file(path);
         }

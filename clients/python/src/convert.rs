@@ -121,9 +121,9 @@ impl<'py> IntoPyObject<'py> for Row {
 /// The entry, and whether its value was compacted.
 type PastRow = (Option<Row>, bool);
 
-pub fn past_change(
-    change: PastChange,
-) -> (Vec<u8>, u64, u64, Option<String>, PastRow, PastRow, Option<&'static str>) {
+type ChangeRow = (Vec<u8>, u64, u64, Option<String>, PastRow, PastRow, Option<&'static str>, Option<String>);
+
+pub fn past_change(change: PastChange) -> ChangeRow {
     let row = |value| match value {
         PastValue::Absent => (None, false),
         PastValue::Compacted => (None, true),
@@ -137,5 +137,6 @@ pub fn past_change(
         row(change.before),
         row(change.after),
         change.cause.map(DeleteCause::name),
+        change.message,
     )
 }

@@ -15,7 +15,13 @@ import lograft
 ROOT = Path(__file__).resolve().parents[3]
 GUIDE = ROOT / "docs/guide/python.md"
 RECIPES = ROOT / "docs/guide/leases-and-locks.md"
-PAGES = [GUIDE, RECIPES, ROOT / "docs/guide/service-discovery.md", ROOT / "clients/python/README.md"]
+PAGES = [
+    GUIDE,
+    RECIPES,
+    ROOT / "docs/guide/service-discovery.md",
+    ROOT / "docs/guide/settings.md",
+    ROOT / "clients/python/README.md",
+]
 
 
 def extract(page: Path, directory: Path) -> Path:

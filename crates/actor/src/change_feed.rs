@@ -91,6 +91,8 @@ struct Alarm {
     /// Set when the watch is woken: no key in the watch's range changed between the start of the wait and this
     /// revision, so the watch can skip ahead to it.
     quiet_until: AtomicU64,
+    /// Whether the watch counts as sleeping. One with several ranges stays listed under the others when one wakes it.
+    is_asleep: AtomicBool,
 }
 
 impl Alarm {
@@ -402,9 +404,10 @@ impl State {
         let Self { asleep, sleeping, .. } = self;
         // `quiet_until` is the revision up to which no key in the watches' range has changed.
         let mut wake = |sleepers: Sleepers, quiet_until: u64| {
-            *sleeping -= sleepers.len();
-            for alarm in sleepers.into_values() {
-                // Relaxed ordering is enough, because this atomic is accessed only while the feed's mutex is held.
+            // Relaxed ordering is enough, because these atomics are accessed only while the feed's mutex is held.
+            for alarm in sleepers.into_values().filter(|alarm| alarm.is_asleep.swap(false, Ordering::Relaxed))
+            {
+                *sleeping -= 1;
                 alarm.quiet_until.store(quiet_until, Ordering::Relaxed);
                 alarm.ring();
             }
@@ -431,13 +434,14 @@ impl Subscription {
         if self.feed.closing.is_cancelled() {
             return Err(FeedError::Closed);
         }
-        let sleepers = asleep.get_mut(self.watcher.range());
-        let quiet_until = match sleepers.and_then(|sleepers| sleepers.remove(&self.id)) {
-            Some(_) => {
-                *sleeping -= 1;
-                present.revision
-            }
-            None => Revision::new(self.alarm.quiet_until.load(Ordering::Relaxed)),
+        for range in self.watcher.ranges() {
+            asleep.get_mut(range).and_then(|sleepers| sleepers.remove(&self.id));
+        }
+        let quiet_until = if self.alarm.is_asleep.swap(false, Ordering::Relaxed) {
+            *sleeping -= 1;
+            present.revision
+        } else {
+            Revision::new(self.alarm.quiet_until.load(Ordering::Relaxed))
         };
         self.watcher.advance_to(quiet_until);
         let known = self.watcher.position().complete;
@@ -455,7 +459,10 @@ impl Subscription {
         };
         match reading {
             HistoryRead::Nothing => {
-                asleep.entry(self.watcher.range()).insert(self.id, Arc::clone(&self.alarm));
+                for range in self.watcher.ranges() {
+                    asleep.entry(range).insert(self.id, Arc::clone(&self.alarm));
+                }
+                self.alarm.is_asleep.store(true, Ordering::Relaxed);
                 *sleeping += 1;
             }
             HistoryRead::Early(revision) => {
@@ -484,17 +491,18 @@ impl Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        let range = self.watcher.range();
         let newest = self.watcher.position().newest;
         let mut state = lock(&self.feed.state);
         state.watches -= 1;
         state.early.remove(&(newest, self.id));
-        if let Some(sleepers) = state.asleep.get_mut(range) {
-            let was_asleep = sleepers.remove(&self.id).is_some();
-            if sleepers.is_empty() {
-                state.asleep.remove(range);
+        state.sleeping -= usize::from(self.alarm.is_asleep.swap(false, Ordering::Relaxed));
+        for range in self.watcher.ranges() {
+            if let Some(sleepers) = state.asleep.get_mut(range) {
+                sleepers.remove(&self.id);
+                if sleepers.is_empty() {
+                    state.asleep.remove(range);
+                }
             }
-            state.sleeping -= usize::from(was_asleep);
         }
     }
 }

@@ -34,6 +34,8 @@ pub const fn code(error: &Error) -> Code {
         | Reason::RequestTooLarge
         | Reason::TooManyOperations
         | Reason::DuplicateKey
+        | Reason::SchemaViolation
+        | Reason::InvalidSchema
         | Reason::TlsRequired
         | Reason::RequestIdReused => Code::InvalidArgument,
         Reason::RequestTimeout => Code::DeadlineExceeded,

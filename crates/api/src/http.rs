@@ -16,6 +16,7 @@ mod operations;
 pub(crate) mod probes;
 mod query;
 pub mod respond;
+mod schemas;
 #[cfg(test)]
 mod tests;
 mod txn;
@@ -117,6 +118,10 @@ static ROUTES: &[Route] = &routes! {
     GET "/v1/kv": Plain, Users, Empty, LIST => keys::list;
     DELETE "/v1/kv": Idempotent, Users, Empty, DELETE_RANGE => txn::delete_range;
     POST "/v1/txn": Idempotent, Users, WholeRequest, TXN => txn::txn;
+    POST "/v1/apply": Idempotent, Users, WholeRequest, APPLY => schemas::apply;
+    GET "/v1/schemas": Plain, Users, Empty, SCHEMAS => unary(Call::schemas);
+    PUT "/v1/schemas": Plain, Users, Value, SET_SCHEMA => schemas::set;
+    DELETE "/v1/schemas": Plain, Users, Empty, DELETE_SCHEMA => schemas::delete;
     GET "/v1/watch": Stream, Users, Empty, WATCH => watch::get;
     GET "/v1/tree": Plain, Users, Empty, TREE => unary(Call::tree);
     GET "/v1/usage": Plain, Users, Empty, USAGE => unary(Call::usage);

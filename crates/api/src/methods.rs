@@ -7,7 +7,7 @@ use lograft_proto::v1;
 use lograft_service::Error;
 
 use crate::call::{Call, Messages};
-use crate::decode_guard::{CHANGE_AUTH, MEMBER_CHANGES, TXN};
+use crate::decode_guard::{CHANGE_AUTH, FLAT, MEMBER_CHANGES, TXN};
 use crate::method::{Frames, Method, Output};
 
 /// The gRPC methods of Lograft's API, health and reflection. The methods of a service are adjacent. A test checks this
@@ -17,10 +17,12 @@ pub static METHODS: &[Method] = crate::methods! {
         "Kv/Get": Unary, Users, Request, None => unary(Call::get);
         "Kv/Set": Unary, Users, Request, None => unary(Call::set), Write;
         "Kv/Txn": Unary, Users, Request, Some(&TXN) => unary(Call::txn), Write;
+        "Kv/Apply": Unary, Users, Request, Some(&FLAT) => unary(Call::apply), Write;
+        "Kv/Schemas": Unary, Users, Range, None => unary(Call::schemas);
         "Kv/List": Unary, Users, Request, None => unary(Call::list);
         "Kv/Delete": Unary, Users, Request, None => unary(Call::delete);
         "Kv/DeleteRange": Unary, Users, Request, None => unary(Call::delete_range);
-        "Kv/Watch": ServerStream, Users, Request, None => server_stream(Call::watch);
+        "Kv/Watch": ServerStream, Users, Request, Some(&FLAT) => server_stream(Call::watch);
         "Kv/Tree": Unary, Users, Request, None => unary(Call::tree);
         "Kv/Usage": Unary, Users, Request, None => unary(Call::usage);
         "Kv/Search": Unary, Users, Request, None => unary(Call::search);

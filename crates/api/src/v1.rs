@@ -11,6 +11,7 @@ mod history;
 mod kv;
 mod lease;
 mod samples;
+mod schema;
 mod top;
 mod txn;
 mod watch;

@@ -40,6 +40,8 @@ pub struct PastChange {
     pub time_ms: u64,
     /// Who made the change; `None` if auth was disabled, or a lease expired.
     pub user: Option<String>,
+    /// What the user has said about the revision.
+    pub message: Option<String>,
     /// The key before the change.
     pub before: PastValue,
     /// The key after the change.
@@ -82,6 +84,7 @@ impl From<v1::Change> for PastChange {
             revision: change.revision,
             time_ms: change.time_ms,
             user: Some(change.user).filter(|user| !user.is_empty()),
+            message: Some(change.message).filter(|message| !message.is_empty()),
             before,
             after,
             cause,

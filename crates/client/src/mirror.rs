@@ -4,8 +4,10 @@
 mod file;
 mod follower;
 mod format;
+mod layers;
 mod parser;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
@@ -23,9 +25,10 @@ use crate::entry::owned;
 use crate::lifetime::Task;
 use crate::nested::Document;
 use crate::retry::{Pauses, Retry, wall_clock};
-use crate::{Client, Entry, Error, RawClient, Stale, v1};
+use crate::{Change, Client, Entry, Error, RawClient, Stale, v1};
 use file::MirrorFile;
 use follower::{FAILOVER_TIME, Follower, holding_back};
+use layers::Layers;
 pub use parser::ParseRequest;
 
 /// A change copies up to this many entries, if an earlier state is still in use.
@@ -46,7 +49,7 @@ impl Client {
     /// # }
     /// ```
     pub fn mirror(&self, prefix: impl AsRef<[u8]>) -> MirrorRequest {
-        MirrorRequest { raw: self.raw.clone(), prefix: owned(prefix), file: None }
+        MirrorRequest { raw: self.raw.clone(), prefix: owned(prefix), overrides: Vec::new(), file: None }
     }
 }
 
@@ -56,10 +59,20 @@ impl Client {
 pub struct MirrorRequest {
     raw: RawClient,
     prefix: Bytes,
+    overrides: Vec<String>,
     file: Option<PathBuf>,
 }
 
 impl MirrorRequest {
+    /// Lays the keys of further prefixes over those of the mirror, and later ones win. All must end with a slash.
+    ///
+    /// In a mirror of `prod/` with the override `canary/`, the key `canary/limit` appears as `prod/limit` for as long as
+    /// it exists. Each state is still that of one revision.
+    pub fn overrides(mut self, prefixes: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        self.overrides.extend(prefixes.into_iter().map(Into::into));
+        self
+    }
+
     /// Keeps a copy of the keys in this file, and opens the mirror from it, as stale, if the cluster is unreachable.
     ///
     /// The file is replaced atomically shortly after each change, and only its owner can read it. A denial deletes it.
@@ -80,14 +93,20 @@ impl MirrorRequest {
 
     /// Opens a mirror that does not write its file yet.
     async fn start(self) -> Result<(Mirror, Option<MirrorFile>), Error> {
-        let Self { raw, prefix, file } = self;
-        let request = v1::WatchRequest { prefix_bytes: prefix.clone(), initial: true, ..Default::default() };
+        let Self { raw, prefix, overrides, file } = self;
+        let layers = Layers::new(&prefix, &overrides)?;
+        let mut file = file.map(|path| MirrorFile::new(&raw, path, prefix.clone(), &overrides));
+        let request = v1::WatchRequest {
+            prefix_bytes: prefix.clone(),
+            more_prefixes: overrides,
+            initial: true,
+            ..Default::default()
+        };
         let snapshot = Snapshot { prefix: prefix.clone(), ..Snapshot::default() };
         let (sender, state) = watch::channel(State::new(snapshot, ()));
         let behind = Arc::new(Notify::new());
-        let mut follower = Follower::new(raw.watch(request), sender.clone(), Arc::clone(&behind));
+        let mut follower = Follower::new(raw.watch(request), layers, sender.clone(), Arc::clone(&behind));
         let mut retry = Retry::new(&raw, "mirror of", &prefix);
-        let mut file = file.map(|path| MirrorFile::new(&raw, path, prefix));
         if let Some(file) = &file {
             file.check().await?;
         }
@@ -324,6 +343,17 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
+    /// Applies the latest change of some keys. With `is_reset`, there are no others.
+    fn apply(&mut self, is_reset: bool, changes: BTreeMap<Bytes, Change>) {
+        if is_reset {
+            self.entries = Map::default();
+        }
+        self.entries = self.entries.update_many(changes, |key, change, _| match change {
+            Change::Set(entry) => Some((key, entry)),
+            Change::Delete { .. } | Change::Reset => None,
+        });
+    }
+
     /// The revision at which the keys had this state.
     pub const fn revision(&self) -> u64 {
         self.revision

@@ -129,6 +129,8 @@ pub struct RawClient {
     seen_revision: Arc<AtomicU64>,
     /// The cluster that requests are meant for.
     cluster: Arc<known_cluster::KnownCluster>,
+    /// The message of the writes that have none of their own.
+    pub(crate) message: Option<Arc<str>>,
     pub(crate) logger: Logger,
     pub(crate) lifetime: Arc<Lifetime>,
 }
@@ -174,6 +176,7 @@ impl RawClient {
             in_use: Arc::default(),
             seen_revision: Arc::default(),
             cluster: Arc::default(),
+            message: None,
             logger: Logger::default(),
             lifetime: Arc::default(),
         })

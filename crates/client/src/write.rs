@@ -30,6 +30,21 @@ impl Client {
         Set { write: self.write(key), value: owned(value), expiry: Expiry::Never }
     }
 
+    /// Returns a client on the same connections whose writes have a message of up to 1,024 bytes. The
+    /// [history](Self::history) and the audit log show it.
+    ///
+    /// ```no_run
+    /// # async fn example(client: lograft_client::Client) -> Result<(), lograft_client::Error> {
+    /// client.with_message("raise the limit for the sale").set("app/limit", "20").await?;
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn with_message(&self, message: &str) -> Self {
+        let mut client = self.clone();
+        client.raw = self.raw.with_message(message);
+        client
+    }
+
     /// Like [`Self::set`], with the JSON of `value`, which [`Entry::json`] reads back.
     ///
     /// ```no_run

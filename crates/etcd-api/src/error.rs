@@ -158,6 +158,8 @@ fn equivalent(error: &Error) -> Option<(Code, &'static str)> {
         Reason::ShuttingDown | Reason::Repairing => (Code::Unavailable, "etcdserver: server stopped"),
         Reason::InvalidRequest
         | Reason::KeyTooLarge
+        | Reason::SchemaViolation
+        | Reason::InvalidSchema
         | Reason::RequestTimeout
         | Reason::TlsRequired
         | Reason::NotFound

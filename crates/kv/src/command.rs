@@ -2,6 +2,7 @@
 //!
 //! The JSON encoding is in `json.rs`.
 
+pub(crate) mod annotation;
 pub(crate) mod effect;
 pub(crate) mod json;
 pub(crate) mod selection;
@@ -14,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::CompareTarget;
 use crate::access::AccessChange;
+use crate::command::annotation::Annotation;
 use crate::command::txn::Txn;
 use crate::leases::types::{Checkpoint, Label};
 use crate::store::cluster_state::Publication;
@@ -103,7 +105,9 @@ pub enum Command {
     },
     /// Replaces the client URLs of all members, and the capacity. Proposed by the leader.
     Publish(Publication),
-    /// A single-key command or a transaction that is applied at most once.
+    /// A single-key command or a transaction with additions.
+    Annotated(Box<Annotation>, Box<Command>),
+    /// A single-key command or a transaction, possibly annotated, that is applied at most once.
     Idempotent(RequestId, Box<Command>),
     /// Any other command, proposed on behalf of an authenticated user.
     Authenticated(UserRef, Box<Command>),
@@ -150,9 +154,11 @@ impl UserRef {
 }
 
 impl Command {
-    /// The command without its user and its request id.
+    /// The command without its user, its request id and its annotation.
     pub fn inner(&self) -> &Self {
-        if let Self::Authenticated(_, command) | Self::Idempotent(_, command) = self {
+        if let Self::Authenticated(_, command) | Self::Idempotent(_, command) | Self::Annotated(_, command) =
+            self
+        {
             command.inner()
         } else {
             self
@@ -165,7 +171,9 @@ impl Command {
     }
 
     fn inner_mut(&mut self) -> &mut Self {
-        if let Self::Authenticated(_, command) | Self::Idempotent(_, command) = self {
+        if let Self::Authenticated(_, command) | Self::Idempotent(_, command) | Self::Annotated(_, command) =
+            self
+        {
             command.inner_mut()
         } else {
             self
@@ -176,6 +184,7 @@ impl Command {
     pub fn feature(&self) -> Option<Feature> {
         match self {
             Self::Idempotent(_, command) | Self::Authenticated(_, command) => command.feature(),
+            Self::Annotated(..) => Some(Feature::Annotations),
             Self::Txn(txn) if txn.has_ttl() => Some(Feature::KeyTtl),
             Self::Txn(txn) if txn.is_large() => Some(Feature::LargeTxns),
             Self::Publish(_) => Some(Feature::Publish),
@@ -237,6 +246,7 @@ impl Command {
             | Self::Revoke { .. }
             | Self::Checkpoint(_)
             | Self::Access(_)
+            | Self::Annotated(..)
             | Self::Idempotent(..)
             | Self::Authenticated(..) => None,
         }
@@ -261,6 +271,7 @@ impl Command {
             | Self::LimitHistory { .. }
             | Self::Grant { .. }
             | Self::Access(_)
+            | Self::Annotated(..)
             | Self::Idempotent(..)
             | Self::Authenticated(..) => false,
         }
@@ -275,6 +286,10 @@ impl Command {
             Self::Compact { .. } | Self::EvictHistory { .. } | Self::LimitHistory { .. } => true,
             Self::Txn(txn) => txn.only_deletes(),
             Self::Authenticated(_, command) | Self::Idempotent(_, command) => command.only_deletes(),
+            Self::Annotated(annotation, command) => {
+                annotation.schema.as_ref().is_none_or(|schema| schema.json.is_empty())
+                    && command.only_deletes()
+            }
             // An operator must be able to slow down the client that has filled the store.
             Self::Access(AccessChange::SetRateLimit(_) | AccessChange::RemoveRateLimit(_)) => true,
             // Leaked credentials must be revocable even when the store is full, and who deletes may have to log in
@@ -317,6 +332,7 @@ impl Command {
             | Self::Revoke { .. }
             | Self::Checkpoint(_)
             | Self::Access(_) => 0,
+            Self::Annotated(annotation, command) => annotation.size_bytes() + command.size_bytes(),
             Self::Authenticated(user_ref, command) => user_ref.user().len() + command.size_bytes(),
             Self::Idempotent(request_id, command) => request_id.id.len() + command.size_bytes(),
         }

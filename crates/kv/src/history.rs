@@ -6,14 +6,14 @@
 //! (`store/past.rs`); watches read the log in order (`watcher.rs`).
 //!
 //! The history is bounded in bytes. By default, the limit is much higher for the revisions of the last ten minutes
-//! (`history/retention.rs`). It is divided among key prefixes, so that a heavy writer evicts only its own past
-//! (`history/eviction.rs`). The changesets of quiet prefixes then outlive the log in an archive (`history/archive.rs`).
+//! (`history/retention.rs`). It is divided among folders, so that a heavy writer evicts only its own past
+//! (`history/eviction.rs`). The changesets of quiet folders then outlive the log in an archive (`history/archive.rs`).
 
 mod archive;
 pub(crate) mod changeset;
 mod deque;
 mod eviction;
-mod group;
+mod place;
 mod repack;
 pub(crate) mod retention;
 mod usage;
@@ -240,7 +240,12 @@ impl History {
 
     /// Returns the record of a key's change at a revision, from the log or the archive.
     pub(crate) fn find(&self, key: &[u8], revision: Revision) -> Option<&Record> {
-        if revision > self.floor { self.get(revision)?.find(key) } else { self.archive.find(key, revision) }
+        self.retained(revision)?.find(key)
+    }
+
+    /// Returns the changeset of a revision, from the log or the archive.
+    pub(crate) fn retained(&self, revision: Revision) -> Option<&Changeset> {
+        if revision > self.floor { self.get(revision) } else { self.archive.get(revision) }
     }
 
     /// Raises the present revision without a change.
@@ -348,8 +353,8 @@ impl History {
     pub(crate) fn load(&mut self, revision: Revision, changeset: Changeset) {
         if revision <= self.settings.archived {
             self.count(revision, &changeset);
-            let group = self.charge(revision, &changeset);
-            self.archive.push(group, revision, changeset);
+            self.charge(revision, &changeset);
+            self.archive.insert(revision, changeset);
         } else {
             self.load_through(Revision::new(revision.get() - 1));
             self.push(changeset);

@@ -20,6 +20,7 @@ mod leases;
 mod line;
 mod map;
 mod requests;
+mod schemas;
 mod store;
 #[cfg(test)]
 mod testing;
@@ -31,6 +32,7 @@ pub use access::{
     Access, AccessChange, KeyPermission, LimitedClient, Login, MAX_ACCESS_BYTES, MAX_RATE_LIMITS,
     PermissionRules, Privilege, ROOT, RateLimit, Resources, Role, Token, User, owner_id,
 };
+pub use command::annotation::{Annotation, Check};
 pub use command::effect::{Effect, KeyValue, OpEffect, Outcome, Page, Refusal, TxnEffect, VersionedValue};
 pub use command::json::raw::entry_as_json;
 pub use command::json::time::{MAX_TIME_BYTES, time_of, with_time};
@@ -52,10 +54,12 @@ pub use map::ordered_map::Usage;
 pub use map::repack::{RepackCursor, RepackPause};
 pub use map::stored_value::{StoredValue, ValueHeader};
 pub use requests::{MAX_REQUESTS, MAX_REQUESTS_BYTES, RequestMark};
+pub use schemas::{MAX_SCHEMAS_BYTES, Schema, Schemas};
 pub use store::Store;
 pub use store::apply::{ApplyError, DecodedEntry};
 pub use store::browse::{LockCandidate, TreeEntry};
 pub use store::capacity::{Capacity, MIN_HISTORY_BYTES, StateMemory};
+pub use store::checks::Rehearsal;
 pub use store::cluster_state::{Publication, PublishedMember};
 pub use store::import::{Import, ImportedChange, ImportedPairs};
 pub use store::lines::{BlockCheck, StoreBlock, StoreCheck, StoreLines};

@@ -19,6 +19,7 @@ use crate::history::changeset::Metadata;
 use crate::leases::types::{Label, Lease};
 use crate::map::key::Key;
 use crate::map::stored_value::StoredValue;
+use crate::schemas::Schema;
 use crate::store::cluster_state::ClusterState;
 use crate::store::state_hash::pair_hash;
 use change::{ChangeLine, HistoryLine};
@@ -31,6 +32,8 @@ pub(crate) enum Line<'a, K, V> {
     Cluster(ClusterState),
     /// The roles and users.
     Access(Arc<Access>),
+    /// The schema of a prefix.
+    Schema(Arc<Schema>),
     /// Tombstones up to this revision are compacted.
     CompactedThrough(Revision),
     /// A key was deleted at this revision.
@@ -187,6 +190,8 @@ pub(crate) enum SortKey {
     Cluster,
     /// The roles and users.
     Access,
+    /// The prefix of a schema.
+    Schema(Key),
     /// The tombstone compaction revision.
     CompactedThrough,
     /// A deleted key.
@@ -212,6 +217,7 @@ impl<K: Deref<Target = [u8]> + Clone + Into<Key>, V: Borrow<StoredValue>> Line<'
         match self {
             Self::Cluster(_) => SortKey::Cluster,
             Self::Access(_) => SortKey::Access,
+            Self::Schema(schema) => SortKey::Schema(schema.prefix.as_bytes().into()),
             Self::CompactedThrough(_) => SortKey::CompactedThrough,
             Self::Tombstone(key, _) => SortKey::Tombstone(key.clone().into()),
             Self::LeaseClock(_) => SortKey::LeaseClock,
@@ -238,7 +244,7 @@ impl<K: Deref<Target = [u8]> + Clone + Into<Key>, V: Borrow<StoredValue>> Line<'
                 .max(settings.retention.last_revision()),
             Self::Change(change) => change.revision,
             Self::Lease(_, lease) => lease.granted_revision,
-            Self::Cluster(_) | Self::LeaseClock(_) | Self::Access(_) => Revision::new(0),
+            Self::Cluster(_) | Self::LeaseClock(_) | Self::Access(_) | Self::Schema(_) => Revision::new(0),
             Self::Pair(_, stored) => stored.borrow().mod_revision,
         }
     }
@@ -251,9 +257,12 @@ impl<K: Deref<Target = [u8]> + Clone + Into<Key>, V: Borrow<StoredValue>> Line<'
             Self::CompactedThrough(revision) | Self::ExpiredRequests(_, revision) => *revision == NEVER,
             Self::LeaseClock(clock_ms) => *clock_ms == 0,
             Self::History(settings) => is_default(settings),
-            Self::Tombstone(..) | Self::Lease(..) | Self::Request(_) | Self::Change(_) | Self::Pair(..) => {
-                false
-            }
+            Self::Schema(_)
+            | Self::Tombstone(..)
+            | Self::Lease(..)
+            | Self::Request(_)
+            | Self::Change(_)
+            | Self::Pair(..) => false,
         }
     }
 
@@ -262,6 +271,7 @@ impl<K: Deref<Target = [u8]> + Clone + Into<Key>, V: Borrow<StoredValue>> Line<'
         match *self {
             Self::Cluster(ref cluster) => append_value(cluster, out),
             Self::Access(ref access) => append_value(AccessLine { access: Arc::clone(access) }, out),
+            Self::Schema(ref schema) => append_value(schema, out),
             Self::CompactedThrough(through) => append_value(CompactedThroughLine { through }, out),
             Self::Tombstone(ref key, revision) => {
                 out.push(b'{');

@@ -1,6 +1,7 @@
 //! The store: the map, and the history, tombstones, leases, request records and auth state that are replicated with it.
 //!
-//! This file defines the state. The child modules change it (`apply`, after `authorization`, `plan` and `quota` have
+//! This file defines the state. The child modules change it (`apply`, after `authorization`, `checks`, `plan` and
+//! `quota` have
 //! checked the command), read it (`reads`, `browse`, `past`, `work`), and convert it to and from snapshot lines
 //! (`lines`).
 //!
@@ -10,6 +11,7 @@ pub(crate) mod apply;
 mod authorization;
 pub(crate) mod browse;
 pub(crate) mod capacity;
+pub(crate) mod checks;
 pub(crate) mod cluster_state;
 mod early_rules;
 pub(crate) mod import;
@@ -43,6 +45,7 @@ use crate::map::ordered_map::{OrderedMap, Usage};
 use crate::map::repack::{RepackCursor, RepackPause, Step};
 use crate::map::stored_value::StoredValue;
 use crate::requests::{RequestMark, Requests};
+use crate::schemas::Schemas;
 use crate::store::capacity::{Capacity, StateMemory};
 use crate::store::cluster_state::{ClusterState, PublishedMember};
 use crate::store::state_hash::state_hash;
@@ -67,7 +70,9 @@ pub struct Store {
     leases: Leases,
     requests: Requests,
     auth: AuthState,
+    schemas: Schemas,
     cluster: ClusterState,
+    outdated_checks: u64,
     /// See [`Self::set_early_level`]. It is not part of the state.
     early_level: Option<u32>,
     /// The changes of the command that is being applied. Empty between commands.
@@ -111,7 +116,9 @@ impl Store {
             leases: Leases::default(),
             requests: Requests::default(),
             auth: AuthState::default(),
+            schemas: Schemas::default(),
             cluster: ClusterState::default(),
+            outdated_checks: 0,
             early_level: None,
             changes: Vec::new(),
             deletions_bytes: Some(u64::MAX),
@@ -172,7 +179,7 @@ impl Store {
         StateMemory {
             data_bytes: self.total_usage().memory_bytes()
                 + self.leases.memory_bytes()
-                + 4 * self.auth.totals().size_bytes,
+                + 4 * (self.auth.totals().size_bytes + self.schemas.totals().size_bytes),
             history_bytes: self.history.size_bytes(),
             records_bytes: self.requests.memory_bytes()
                 + self.tombstones.memory_bytes()
@@ -392,6 +399,7 @@ impl Store {
     fn totals_without_history(&self) -> Totals {
         let Self { tombstones, leases, requests, auth, cluster, .. } = self;
         let mut totals = self.totals;
+        totals.add(self.schemas.totals());
         for part in [tombstones.totals(), leases.totals(), requests.totals(), auth.totals(), cluster.totals()]
         {
             totals.add(part);

@@ -283,7 +283,7 @@ impl Step {
 /// Generates the keys of [`steps`]: one that is busy, and some that are long, binary or need escapes.
 pub(crate) fn keys() -> BoxedStrategy<Bytes> {
     let others: Vec<&[u8]> =
-        vec![b"a", b"a/\"b", b"a/a key that is too long to be stored inline", b"c", b"\xff\0"];
+        vec![b"a", b"a/\"b", b"a/a key that is too long to be stored inline", b"a/b/c/d", b"c", b"\xff\0"];
     prop_oneof![1 => Just(&b"busy"[..]), 2 => prop::sample::select(others)]
         .prop_map(Bytes::from_static)
         .boxed()
@@ -321,6 +321,10 @@ pub(crate) fn steps() -> impl Strategy<Value = Vec<Step>> {
                     },
                     command => command,
                 };
+                let has_message =
+                    number % 7 == 0 && (command.single_key().is_some() || matches!(command, Command::Txn(_)));
+                let message = if has_message { "\"why\"\n".to_owned() } else { String::new() };
+                let command = command.annotated(crate::Annotation { message, ..Default::default() });
                 let has_user = !matches!(
                     command,
                     Command::Noop

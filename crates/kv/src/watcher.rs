@@ -14,11 +14,13 @@ pub(crate) mod position;
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
+use std::slice;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use lograft_types::{Revision, mark};
 
-use crate::command::selection::KeyRange;
+use crate::command::selection::{KeyRange, joined};
 use crate::history::Compacted;
 use crate::history::changeset::{Changeset, DeleteCause, Record, Version};
 use crate::map::key::Key;
@@ -82,7 +84,10 @@ impl EventFilter {
 /// - No state older than `newest` is sent any more.
 #[derive(Clone, Debug)]
 pub struct Watcher {
+    /// The smallest range that has all watched keys.
     range: KeyRange,
+    /// The watched parts of `range`, in order; `None` if all of it is watched.
+    selected: Option<Arc<[KeyRange]>>,
     filter: EventFilter,
     parts: VecDeque<Part>,
     newest: Revision,
@@ -144,6 +149,7 @@ impl Watcher {
         let parts = VecDeque::from([Part { range: range.clone(), known: complete }]);
         Self {
             range,
+            selected: None,
             filter,
             parts,
             newest,
@@ -153,14 +159,26 @@ impl Watcher {
         }
     }
 
+    /// Like [`Self::new`], for one or more ranges, which may overlap.
+    pub fn of_ranges(ranges: Vec<KeyRange>, filter: EventFilter, position: Position) -> Self {
+        let ranges = joined(ranges);
+        let range = KeyRange { start: ranges[0].start.clone(), end: ranges[ranges.len() - 1].end.clone() };
+        Self { selected: (ranges.len() > 1).then(|| ranges.into()), ..Self::new(range, filter, position) }
+    }
+
     /// Sets the size above which the events of a revision are split across batches, in bytes. The default is 3 MiB.
     pub const fn set_fragment_bytes(&mut self, bytes: usize) {
         self.fragment_bytes = bytes;
     }
 
-    /// The keys that are watched.
+    /// The smallest range that has all watched keys.
     pub const fn range(&self) -> &KeyRange {
         &self.range
+    }
+
+    /// The watched keys, in order.
+    pub fn ranges(&self) -> &[KeyRange] {
+        self.selected.as_deref().unwrap_or(slice::from_ref(&self.range))
     }
 
     /// Returns the position up to which changes were delivered.
@@ -172,6 +190,7 @@ impl Watcher {
     pub fn seek(&mut self, position: Position) {
         *self = Self {
             fragment_bytes: self.fragment_bytes,
+            selected: self.selected.take(),
             ..Self::new(self.range.clone(), self.filter, position)
         };
     }
@@ -246,7 +265,10 @@ impl Watcher {
         changes: &mut Vec<Change>,
         size_bytes: &mut usize,
     ) -> Result<Option<u32>, Compacted> {
-        let mut ops = Cow::Borrowed(changeset.positions_in(&self.range));
+        let mut ops = match &self.selected {
+            None => Cow::Borrowed(changeset.positions_in(&self.range)),
+            Some(ranges) => ranges.iter().flat_map(|range| changeset.positions_in(range)).copied().collect(),
+        };
         if !ops.is_sorted() {
             ops.to_mut().sort_unstable();
         }
@@ -295,7 +317,7 @@ impl Watcher {
         }
         if before.is_whole()
             && before.complete < floor
-            && store.is_unchanged_until_floor(&self.range, before.complete)
+            && self.ranges().iter().all(|range| store.is_unchanged_until_floor(range, before.complete))
         {
             self.set_synced(floor);
             return None;
@@ -312,7 +334,8 @@ impl Watcher {
         while size_bytes < max_bytes && self.parts[0].known < present {
             let Part { mut range, known } =
                 self.parts.pop_front().expect("a watcher should track at least one key range");
-            let mut diff = diff(store, known, &range).peekable();
+            let selected: Vec<_> = self.ranges().iter().map(|watched| watched.and(&range)).collect();
+            let mut diff = selected.iter().flat_map(|selected| diff(store, known, selected)).peekable();
             while size_bytes < max_bytes
                 && let Some(change) = diff.next()
             {

@@ -247,6 +247,12 @@ fn check_set_request(set: &v1::SetRequest, given: &[&str]) -> Result<(), &'stati
     if has_value || set.keep_value { Ok(()) } else { Err("set requires a value") }
 }
 
+/// Like [`check_set_request`].
+fn check_key_change(change: &v1::KeyChange, given: &[&str]) -> Result<(), &'static str> {
+    let has_value = given.contains(&"value") || given.contains(&"value64");
+    if has_value || change.delete { Ok(()) } else { Err("a change requires a value, or delete") }
+}
+
 /// Checks the `Token` fields that apply to only one of `add_token` and `remove_token`.
 fn check_change_auth_request(request: &v1::ChangeAuthRequest, _: &[&str]) -> Result<(), &'static str> {
     use v1::change_auth_request::Change;

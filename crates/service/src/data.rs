@@ -1,5 +1,6 @@
 //! The operations on keys and their history. Every write continues in `write`.
 
+pub(crate) mod apply;
 pub(crate) mod browse;
 pub(crate) mod history;
 pub(crate) mod keys;

@@ -1,7 +1,7 @@
 //! The error of a request: a stable [`Reason`], the outcome of a write, and a human-readable message.
 
 use lograft_admission::refusals::Refused;
-use lograft_kv::{MAX_ACCESS_BYTES, MAX_LEASE_KEYS, MAX_RATE_LIMITS, Refusal};
+use lograft_kv::{MAX_ACCESS_BYTES, MAX_LEASE_KEYS, MAX_RATE_LIMITS, MAX_SCHEMAS_BYTES, Refusal};
 use lograft_node::RequestError;
 use lograft_telemetry::metrics::Metrics;
 use lograft_types::{ClusterId, LeaseId, Reason, Revision, quote};
@@ -297,6 +297,24 @@ impl From<&Refusal> for Error {
             Refusal::UpgradeRequired => {
                 Self::new(Reason::UpgradeRequired, "the upgrade is not finalized: see `lograft upgrade`")
             }
+            Refusal::Unchecked => Self::new(
+                Reason::Overloaded,
+                "other writes under the same schema have come first until the timeout: retry later",
+            ),
+            Refusal::NoSchema => {
+                Self::new(Reason::NotFound, "this prefix has no schema: see `lograft schema list`")
+            }
+            Refusal::SchemasOverlap => Self::new(
+                Reason::InvalidSchema,
+                "schemas do not nest: the prefix and the overrides must lie outside each other, and outside those of \
+                 every other schema; see `lograft schema list`",
+            ),
+            Refusal::SchemasFull => Self::new(
+                Reason::InvalidSchema,
+                format!(
+                    "all schemas together would take more than {MAX_SCHEMAS_BYTES} bytes: delete unused ones"
+                ),
+            ),
             Refusal::AccessFull => Self::new(
                 Reason::AuthStateFull,
                 format!(

@@ -30,6 +30,7 @@ mod data;
 mod error;
 mod node_client;
 mod offload;
+mod schema;
 mod stream;
 mod telemetry;
 #[cfg(test)]
@@ -69,6 +70,7 @@ pub use coordination::election::Candidate;
 pub use coordination::keep_alive::KeptAlive;
 pub use coordination::key_ttl::{KeyTtl, ListedTtl};
 pub use coordination::lease::{LeaseInfo, LeaseStatus, Listed};
+pub use data::apply::{Apply, KeyChange};
 pub use data::browse::{Largest, Lock, LockClient, Matches, Tree, TreeQuery};
 pub use data::history::{Changes, ChangesPage, ChangesToken, Diff, DiffPage, Since};
 pub use data::keys::{DeleteRange, RangeDeleted, WriteOptions};
@@ -113,6 +115,7 @@ struct Parts {
     backups: Arc<Semaphore>,
     undos: Arc<Pool>,
     counts: data::range::counts::RecentCounts,
+    checks: schema::Checks,
     logins: access::login::Logins,
     sessions: access::session::Sessions,
     /// Held by the auth change that removes expired tokens.
@@ -198,6 +201,7 @@ impl Service {
             backups: Arc::new(Semaphore::new(MAX_BACKUPS)),
             undos: Pool::new(data::undo::UNDOS_PER_TENANT),
             counts: data::range::counts::RecentCounts::default(),
+            checks: schema::Checks::default(),
             logins: access::login::Logins::new(),
             sessions: access::session::Sessions::default(),
             token_removal: tokio::sync::Mutex::default(),

@@ -33,6 +33,9 @@ const JOBS_PER_TENANT: usize = 2;
 /// The nice value of offload threads. At 10, a job that competes with a request thread gets a tenth of the CPU time.
 const NICENESS: i32 = 10;
 
+/// Compiling a schema recurses through its references. Only the pages that are used take memory.
+const STACK_BYTES: usize = 64 << 20;
+
 #[cfg(not(test))]
 fn slots() -> Arc<Pool> {
     static SLOTS: std::sync::OnceLock<Arc<Pool>> = std::sync::OnceLock::new();
@@ -50,15 +53,17 @@ fn slots() -> Arc<Pool> {
 
 static THREADS: SharedRuntime = SharedRuntime::new(|| {
     let mut threads = Builder::new_multi_thread();
-    threads.worker_threads(Pool::size(JOBS_PER_TENANT)).thread_name("lograft-offload").on_thread_start(
-        || {
+    threads
+        .worker_threads(Pool::size(JOBS_PER_TENANT))
+        .thread_name("lograft-offload")
+        .thread_stack_size(STACK_BYTES)
+        .on_thread_start(|| {
             // Ignore the error: if the thread's priority cannot be lowered, the only effect is higher latency for other
             // requests.
             if lograft_os::IS_LINUX {
                 let _ = nice(NICENESS);
             }
-        },
-    );
+        });
     threads.build()
 });
 

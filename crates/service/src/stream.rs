@@ -35,6 +35,7 @@ pub(crate) enum StreamPermission {
     /// Like `Authenticated`. A lagging leader keeps such a stream, because any other node would forward to it.
     KeepAlive,
     Read(KeyRange),
+    ReadEach(Vec<KeyRange>),
     Backup,
 }
 
@@ -63,6 +64,7 @@ impl StreamPermission {
         match self {
             Self::Authenticated | Self::KeepAlive => Permission::Authenticated,
             Self::Read(range) => Permission::Read(range),
+            Self::ReadEach(ranges) => Permission::ReadEach(ranges.as_slice()),
             Self::Backup => Permission::Backup,
         }
     }

@@ -325,9 +325,10 @@ async fn a_lagging_node_ends_and_refuses_every_call_that_follows_its_state() {
     let holder = grant().await;
     let waiter = grant().await;
     service.campaign(context, b"lock", holder, "".into()).await.unwrap();
+    let all = [KeyRange::default()];
     let calls = || {
         let options = WatchOptions { filter: EventFilter::ALL, progress: true, coalesce: true };
-        let watch = service.watch(context, KeyRange::default(), WatchStart::Now, options);
+        let watch = service.watch(context, &all, WatchStart::Now, options);
         let keep_alives = service.keep_alive_stream(context, stream::pending().boxed());
         join_all([
             end(stream::once(watch).try_flatten().boxed()).boxed(),
@@ -471,8 +472,13 @@ async fn an_unread_undo_releases_its_view_and_its_slot_and_continues_from_the_hi
         let fixture = Fixture::with_auth().await;
         let from = fixture.fill(1).await;
         let revision = fixture.fill(2).await;
-        let undo =
-            Undo { range: KeyRange::default(), since: Since::Revision(from), to: None, dry_run: false };
+        let undo = Undo {
+            range: KeyRange::default(),
+            since: Since::Revision(from),
+            to: None,
+            dry_run: false,
+            message: String::new(),
+        };
         let mut responses = fixture.service.undo(&fixture.context("ann").await, undo).await.unwrap();
         assert_eq!(responses.try_next().await.unwrap().unwrap().total_keys, 10);
         let first = responses.try_next().await.unwrap().unwrap().keys.len();
@@ -564,7 +570,13 @@ async fn an_undo_reports_beforehand_whether_it_can_be_undone() {
         let fixture = Fixture::with_auth().await;
         let from = fixture.apply(Command::LimitHistory { limit_bytes }).await;
         fixture.fill(1).await;
-        let undo = Undo { range: KeyRange::default(), since: Since::Revision(from), to: None, dry_run: true };
+        let undo = Undo {
+            range: KeyRange::default(),
+            since: Since::Revision(from),
+            to: None,
+            dry_run: true,
+            message: String::new(),
+        };
         let mut responses = fixture.service.undo(&fixture.context("ann").await, undo).await.unwrap();
         assert_eq!(responses.try_next().await.unwrap().unwrap().is_irreversible, limit_bytes > 0);
     }

@@ -3,7 +3,7 @@
 //! Every operation validates its own arguments. A front end calls these functions directly in two cases: to get an
 //! error that uses the field names of its wire format, and to check a size before the data has arrived.
 
-use lograft_kv::{Attachment, CompareTarget, KeyRange, Op, Operand, RequestId, Selection, Txn};
+use lograft_kv::{Annotation, Attachment, CompareTarget, KeyRange, Op, Operand, RequestId, Selection, Txn};
 use lograft_node::config::limits::{LARGEST_VALUE_BYTES, Limits, MAX_LIST_BYTES, MAX_LIST_KEYS};
 use lograft_types::{LeaseId, MAX_PRIORITY, MemberChange, Reason, check_name, check_peer_urls};
 
@@ -28,6 +28,20 @@ pub const MAX_MEMBER_CHANGES: usize = 64;
 /// The maximum length of a request id. 128 bytes fit a name and a hexadecimal hash. The limit is low because the
 /// cluster stores up to a million request ids.
 pub const MAX_REQUEST_ID_BYTES: usize = 128;
+
+/// The longest message of a change.
+pub const MAX_MESSAGE_BYTES: usize = 1024;
+
+/// Checks the message of a change, and returns it as an annotation.
+pub(crate) fn message(message: String) -> Result<Annotation, Error> {
+    if message.len() > MAX_MESSAGE_BYTES {
+        return Err(Error::invalid(format!(
+            "the message is {} bytes, the limit is {MAX_MESSAGE_BYTES}",
+            message.len()
+        )));
+    }
+    Ok(Annotation { message, ..Annotation::default() })
+}
 
 /// Checks the length of a key prefix or range bound, which may be empty. `field` is its name in the error.
 ///
@@ -200,8 +214,18 @@ pub(crate) fn txn(txn: &mut Txn, limits: &Limits) -> Result<usize, Error> {
         );
         return Err(Error::rejected(Reason::TooManyOperations, message));
     }
+    contents(txn, operations, MAX_LIST_BYTES / lists.max(1), limits)
+}
+
+/// Like [`txn`], for a transaction whose `operations` are already counted.
+pub(crate) fn contents(
+    txn: &mut Txn,
+    operations: usize,
+    list_bytes: usize,
+    limits: &Limits,
+) -> Result<usize, Error> {
     txn.if_lease.map_or(Ok(()), lease)?;
-    parts(txn, MAX_LIST_BYTES / lists.max(1), limits)?;
+    parts(txn, list_bytes, limits)?;
     txn.check().map_err(|twice| {
         let message = format!("the transaction changes {} twice: each key may change once", quote(twice.0));
         Error::rejected(Reason::DuplicateKey, message)

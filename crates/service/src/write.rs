@@ -6,7 +6,7 @@ mod memory;
 mod refusals;
 
 use futures_util::FutureExt;
-use lograft_kv::{Command, Effect};
+use lograft_kv::{Command, Effect, Refusal};
 use lograft_node::{ClientResponse, RequestError, ResponseBody};
 
 use crate::audit::AuditEvent;
@@ -35,8 +35,25 @@ impl Service {
         }
     }
 
-    /// Passes an authorized command to the node, and waits until it is applied.
+    /// Submits an authorized command, with a check if it writes under a schema. If this node did not know of that
+    /// schema yet, it learns of it from the state machine's refusal.
     async fn propose(&self, context: &RequestContext, command: &Command) -> Result<Reply<Effect>, Error> {
+        let is_expected = self.0.checks.expected_prefix(command).is_some();
+        if !is_expected {
+            let reply = self.submit(context, command).await?;
+            if !matches!(reply.value, Effect::Refused(Refusal::Unchecked)) {
+                return Ok(reply);
+            }
+        }
+        Box::pin(self.submit_checked(context, command, is_expected)).await
+    }
+
+    /// Passes an authorized command to the node, and waits until it is applied.
+    pub(crate) async fn submit(
+        &self,
+        context: &RequestContext,
+        command: &Command,
+    ) -> Result<Reply<Effect>, Error> {
         let memory = self.reserve_for_write(context, command).await?;
 
         let request = self.0.node.write(context, command.clone()).inspect(|result| {

@@ -141,7 +141,9 @@ const fn lease_method(action: LeaseAction) -> Method {
 
 fn command_name(command: &Command) -> &'static str {
     match command {
-        Command::Idempotent(_, command) | Command::Authenticated(_, command) => command_name(command),
+        Command::Idempotent(_, command)
+        | Command::Authenticated(_, command)
+        | Command::Annotated(_, command) => command_name(command),
         Command::Set { .. } => "Set",
         Command::Delete { .. } => "Delete",
         Command::Txn(_) => "Txn",

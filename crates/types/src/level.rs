@@ -98,6 +98,10 @@ pub enum Feature {
     Dialback,
     /// A compaction can also purge the discarded values from every member's files.
     Purge,
+    /// A write can have a message, change a schema, or omit its results.
+    Annotations,
+    /// The history divides its limit among folders, and not among the first words of keys.
+    HistoryByFolder,
 }
 
 impl Feature {
@@ -113,7 +117,11 @@ impl Feature {
             Self::TtlOutsideLeaseQuota | Self::TtlStartsAtWrite | Self::RootTokenOnce | Self::DeleteCause => {
                 5
             }
-            Self::RecoveryHasRoom | Self::Dialback | Self::Purge => 6,
+            Self::RecoveryHasRoom
+            | Self::Dialback
+            | Self::Purge
+            | Self::Annotations
+            | Self::HistoryByFolder => 6,
         }
     }
 

@@ -22,6 +22,7 @@ pub mod marks;
 mod membership;
 pub mod mismatch;
 mod names;
+pub mod nested;
 mod quoting;
 mod reason;
 pub mod secret;
@@ -333,6 +334,9 @@ pub struct LogWrite {
 
 /// The upper bound of the configurable value size limit, in bytes.
 pub const LARGEST_VALUE_BYTES: usize = 256 << 20;
+
+/// The most keys that one `Kv.Apply` changes, and that a prefix with a schema holds.
+pub const MAX_APPLIED_KEYS: usize = 10_000;
 
 /// The metadata of a log entry. The Raft core sees only this, never the payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -45,7 +45,7 @@ reasons! {
     RequestTimeout = "REQUEST_TIMEOUT",
     /// The port requires TLS.
     TlsRequired = "TLS_REQUIRED",
-    /// No such HTTP path, rate limit, or service in a health check.
+    /// No such HTTP path, rate limit, schema, or service in a health check.
     NotFound = "NOT_FOUND",
     /// The port or HTTP path does not support the method.
     UnknownMethod = "UNKNOWN_METHOD",
@@ -88,6 +88,10 @@ reasons! {
     NoKeyTtl = "NO_KEY_TTL",
     /// The write would exceed `--quota-backend-bytes`, or a quota of one of the user's roles.
     QuotaExceeded = "QUOTA_EXCEEDED",
+    /// After the write, the keys of a prefix would not fit its schema.
+    SchemaViolation = "SCHEMA_VIOLATION",
+    /// The schema is not a JSON Schema that Lograft supports, exceeds a limit, or would lie within another.
+    InvalidSchema = "INVALID_SCHEMA",
 
     /// The role does not exist.
     RoleNotFound = "ROLE_NOT_FOUND",

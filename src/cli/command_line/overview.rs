@@ -20,6 +20,7 @@ Read and write:
 
 Manage configuration:
   import, export             Load or save keys as YAML, JSON or an env file
+  schema                     Refuse the values that do not fit a JSON Schema
   diff                       Compare two prefixes, or two revisions
   cp, mv                     Copy or move a key or a prefix
   history, undo, compact     List, revert or discard past changes
@@ -31,8 +32,7 @@ Coordinate:
 
 Observe:
   status, health, doctor     Check the cluster, and get advice
-  du                         Find the largest prefixes and keys
-  top                        Find the busiest keys, users and clients
+  du, top                    Find the largest prefixes, or the busiest keys and clients
   bench, log                 Measure the cluster; print a stopped node's log
 
 Operate:

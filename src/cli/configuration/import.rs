@@ -3,12 +3,14 @@
 //! An import keeps no state of its own. After an interruption, the next run finds a smaller difference.
 
 mod apply;
+mod batches;
 pub mod copy;
 pub(crate) mod env;
 mod exclude;
 mod file;
 mod format;
 mod json;
+mod merge;
 mod mistakes;
 pub(crate) mod nested;
 mod parents;
@@ -25,12 +27,14 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::pin::pin;
 
+use bytes::Bytes;
 use clap::Args;
 use lograft_client::{Client, v1};
 
 use super::lifetime::Omission;
+use super::schema;
 use super::undo::revert_command;
-use crate::cli::args::{ClientArgs, Format};
+use crate::cli::args::{ClientArgs, Format, MessageArg};
 use crate::cli::exit::{Code, Failure, print_first, print_stderr};
 use crate::cli::render::undo::count_keys;
 use crate::cli::subcommands::{CtrlC, client, run_to_completion};
@@ -46,10 +50,13 @@ use plan::{Action, Change, Plan, count};
 /// A transaction can compare two prefixes of this size, on any version of the cluster.
 const MAX_GUARDED_KEYS: usize = lograft_kv::MAX_TOUCHED_KEYS / 4;
 
+const UNCHANGED: &str = "interrupted: nothing was changed";
+
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  lograft import app.jsonl --dry-run               print what would change
+  lograft import app.jsonl --dry-run --diff        print what would change, with the values
+  lograft import base.yaml prod.yaml --prefix app/ merge two files, of which the later wins
   lograft import app.json --prefix app/ --prune    also delete the keys of app/ that the file lacks
   lograft import app.yaml --prefix app/            db: {port: 5432} becomes app/db/port
   lograft import db.properties --prefix app/       db.url=x becomes app/db.url
@@ -57,16 +64,17 @@ Examples:
   lograft import monday.db --prefix app/           recover one prefix from a backup
   consul kv export | lograft import -              migrate from Consul
 
-The whole file is validated before the first write. A key that another client changes during the import is
-left alone, and the exit code is then 8. Up to 96 changes and 1 MiB are written atomically. A larger import
-takes several transactions; if it is interrupted, run it again.
+All files are validated before the first write. Up to 10,000 changes and 2 MiB are written in one revision. If
+another client changes one of those keys meanwhile, nothing is written, and the exit code is 8. A larger import
+takes several transactions, and leaves only that key alone; if it is interrupted, run it again.
 
 A key gets the deadline that it has in the file, or else becomes permanent. Keys that have expired, and those of
 granted leases in a backup or in etcd, are left out and named. The import fails rather than overwrite a key of a
 granted lease, such as a lock. --prune keeps all keys with a lease or a TTL.")]
 pub struct ImportArgs {
-    /// File to import ("-" for stdin), or the URL of a continuous backup
-    pub file: PathBuf,
+    /// File to import ("-" for stdin), or the URL of a continuous backup; several are merged, and later ones win
+    #[arg(required = true, value_name = "FILE")]
+    pub files: Vec<PathBuf>,
     #[command(flatten)]
     pub point: crate::cli::operate::continuous_backup::PointArgs,
     #[command(flatten)]
@@ -93,46 +101,125 @@ pub struct ImportArgs {
     pub prune: bool,
     #[command(flatten)]
     pub exclusions: Exclusions,
-    /// Print the plan, and change nothing
-    #[arg(long)]
-    pub dry_run: bool,
+    /// Also set this JSON Schema for the prefix, in the same step
+    #[arg(long, value_name = "FILE", requires = "prefix")]
+    pub schema: Option<PathBuf>,
+    /// The overrides of --schema, as for `lograft schema set` [default: as before]
+    #[arg(long, value_name = "PREFIX", requires = "schema")]
+    pub overrides: Option<String>,
+    #[command(flatten)]
+    pub preview: Preview,
     /// Do not ask for confirmation if --prune deletes more than half of the existing keys
     #[arg(short, long)]
     pub yes: bool,
     #[command(flatten)]
+    pub why: MessageArg,
+    #[command(flatten)]
     pub client: ClientArgs,
 }
 
-/// Imports a file.
+/// The flags that show a plan instead of applying it.
+#[derive(Clone, Copy, Debug, Args)]
+pub struct Preview {
+    /// Print the plan, check it against the schemas, and change nothing
+    #[arg(long)]
+    pub dry_run: bool,
+    /// With --dry-run, also print the old and new values
+    #[arg(long, requires = "dry_run")]
+    pub diff: bool,
+}
+
+/// Imports files.
 pub fn import(args: &ImportArgs) -> Result<(), Failure> {
     let prefix = args.prefix.as_deref().map(OsStr::as_bytes);
     if args.prune && prefix.is_none_or(<[u8]>::is_empty) {
         return Err(Failure::new(Code::BadArguments, "--prune needs a prefix that is not empty"));
     }
-    let client = client(&args.client)?;
-    let keys = args.plaintext.apply(args.keys.load()?);
-    let mut contents = Contents::new(args);
-    match args.point.replay(&args.file, &keys, &[])? {
-        Some(state) => contents.add_store(&state.store),
-        None => contents.read(args, &keys, prefix)?,
+    if args.files.iter().chain(&args.schema).filter(|file| file.as_os_str() == "-").count() > 1 {
+        return Err(Failure::new(Code::BadArguments, "only one file can be read from stdin"));
     }
-    check_selection(&contents)?;
-    contents.remove_excluded()?;
-    let job = Job {
-        operation: Operation::Import,
-        source_guard: None,
-        dry_run: args.dry_run,
-        yes: args.yes,
-        args: &args.client,
-        client,
-        contents,
+    let client = client(&args.client)?.with_message(&args.why.message);
+    let keys = args.plaintext.apply(args.keys.load()?);
+    let json = args.schema.as_deref().map(schema::read).transpose()?;
+
+    let read = |file: &PathBuf| {
+        let mut contents = Contents::new(args, file);
+        match args.point.replay(file, &keys, &[])? {
+            Some(state) => contents.add_store(&state.store),
+            None => contents.read(file, args.format, &keys, prefix)?,
+        }
+        check_selection(&contents)?;
+        Ok::<_, Failure>(contents)
     };
-    let scope =
-        if job.contents.prefix.is_empty() { job.contents.common_prefix() } else { &job.contents.prefix };
-    run_to_completion(job.run(&[scope]))
+    let mut contents = read(&args.files[0])?;
+    for file in &args.files[1..] {
+        contents.merge(read(file)?);
+    }
+    if contents.records.is_empty() && contents.prunes {
+        return Err(contents.failure(nothing_to_keep(&contents)));
+    }
+    contents.remove_excluded()?;
+
+    let scope = if contents.prefix.is_empty() { contents.common_prefix() } else { &contents.prefix }.to_vec();
+    run_to_completion(async {
+        let mut ctrl_c = CtrlC::listen()?;
+        let schema =
+            ctrl_c.interruptible(consult_schemas(&client, args, json, &mut contents), UNCHANGED).await?;
+        let job = Job {
+            operation: Operation::Import,
+            source_guard: None,
+            schema,
+            preview: args.preview,
+            yes: args.yes,
+            args: &args.client,
+            client,
+            contents,
+        };
+        job.run(&mut ctrl_c, &[&scope], None).await
+    })
 }
 
-/// Rejects a file that has nothing for the prefix, and warns about what is not imported.
+/// Removes the nulls that lie under a schema. Returns the schema with this `json`, unless the prefix has it already.
+async fn consult_schemas(
+    client: &Client,
+    args: &ImportArgs,
+    json: Option<String>,
+    contents: &mut Contents,
+) -> Result<Option<v1::Schema>, Failure> {
+    if json.is_none() && contents.nulls.is_empty() {
+        return Ok(None);
+    }
+    let stored = schema::applying_to(client, &contents.prefix).await?;
+    let new = match (json, str::from_utf8(&contents.prefix)) {
+        (None, _) => None,
+        (Some(json), Ok(prefix)) => {
+            Some(schema::replacement(&stored, prefix, json, args.overrides.as_deref()))
+        }
+        (Some(_), Err(_)) => return Err(Failure::invalid("the prefix of a schema must be UTF-8")),
+    };
+
+    let is_checked = |key: &Bytes| stored.iter().chain(&new).any(|schema| batches::has_key(schema, key));
+    for (key, warning) in std::mem::take(&mut contents.nulls) {
+        if is_checked(&key) {
+            contents.records.remove(&key);
+            contents.absent.push(key);
+        } else {
+            contents.nulls.insert(key, warning);
+        }
+    }
+    print_first(&contents.nulls.values().cloned().collect::<Vec<_>>());
+    Ok(new.filter(|new| !stored.contains(new)))
+}
+
+fn nothing_to_keep(contents: &Contents) -> Invalid {
+    Invalid::new(format!(
+        "it has no key with the prefix {}, so --prune would delete them all; for that, use `lograft del \
+         --prefix`, and to prepend the prefix to JSON names, --format nested-json",
+        quote_key(&contents.prefix)
+    ))
+}
+
+/// Rejects a file that has keys, but none for the prefix, and warns about what is not imported.
 fn check_selection(contents: &Contents) -> Result<(), Failure> {
     let prefix = quote_key(&contents.prefix);
     for (key, omission) in &contents.omitted {
@@ -143,11 +230,8 @@ fn check_selection(contents: &Contents) -> Result<(), Failure> {
             contents.failure(Invalid::new("every selected key had a lease, and would become permanent"))
         );
     }
-    if contents.records.is_empty() && contents.prunes {
-        return Err(contents.failure(Invalid::new(format!(
-            "it has no key with the prefix {prefix}, so --prune would delete them all; for that, use `lograft del \
-             --prefix`, and to prepend the prefix to JSON names, --format nested-json"
-        ))));
+    if contents.records.is_empty() && contents.outside > 0 && contents.prunes {
+        return Err(contents.failure(nothing_to_keep(contents)));
     }
     if contents.records.is_empty() && contents.outside > 0 {
         return Err(contents.failure(Invalid::new(format!(
@@ -155,7 +239,6 @@ fn check_selection(contents: &Contents) -> Result<(), Failure> {
              and env files: for nested JSON, add --format nested-json"
         ))));
     }
-    print_first(&contents.nulls);
     if contents.outside > 0 {
         print_stderr(&format!("ignoring {} outside {prefix}", count_keys(contents.outside)));
     }
@@ -192,7 +275,9 @@ struct Job<'a> {
     contents: Contents,
     /// Holds until someone writes to the source of a copy or move; `None` if that has leased keys.
     source_guard: Option<v1::Compare>,
-    dry_run: bool,
+    /// The schema to set together with the keys.
+    schema: Option<v1::Schema>,
+    preview: Preview,
     yes: bool,
     args: &'a ClientArgs,
     client: Client,
@@ -207,24 +292,21 @@ impl Job<'_> {
         }
     }
 
-    /// `scopes` are the prefixes that contain all changes, in the order in which to undo them.
-    async fn run(&self, scopes: &[&[u8]]) -> Result<(), Failure> {
-        let mut ctrl_c = CtrlC::listen()?;
-        let plan = ctrl_c.interruptible(self.confirmed_plan(), "interrupted: nothing was changed").await?;
-        if self.dry_run {
+    /// `scopes` are the prefixes that contain all changes, in the order in which to undo them. If all changes take one
+    /// revision, a `common` prefix of them lets one undo do that.
+    async fn run(&self, ctrl_c: &mut CtrlC, scopes: &[&[u8]], common: Option<&[u8]>) -> Result<(), Failure> {
+        let plan = ctrl_c.interruptible(self.confirmed_plan(), UNCHANGED).await?;
+        if self.preview.dry_run {
             return Ok(());
         }
-        let check = check_longest_ttl(&self.client, &plan.changes);
-        ctrl_c.interruptible(check, "interrupted: nothing was changed").await?;
+        ctrl_c.interruptible(check_longest_ttl(&self.client, &plan), UNCHANGED).await?;
         let interrupt = pin!(async {
             ctrl_c.pressed().await;
             Failure::new(Code::Interrupted, "interrupted")
         });
-        self.report(
-            &plan,
-            apply(&self.client, &plan, self.operation == Operation::Import, interrupt).await,
-            scopes,
-        )
+        let applied = apply(&self.client, &plan, self.operation == Operation::Import, interrupt).await;
+        let common = common.filter(|_| applied.revisions.len() == 1);
+        self.report(&plan, applied, if common.is_some() { common.as_slice() } else { scopes })
     }
 
     /// Makes the plan. Asks for confirmation if it removes most keys, as a wrong source would. On a terminal, a copy or
@@ -233,19 +315,23 @@ impl Job<'_> {
         let contents = &self.contents;
         let format = self.args.write_out;
         let is_import = self.operation == Operation::Import;
-        let mut plan = Plan::new(&self.client, contents).await?;
+        let mut plan = Plan::new(&self.client, contents, self.preview.diff).await?;
         check_held(&plan)?;
         for key in &plan.expired {
             Omission::Ended.report(key);
         }
-        plan.is_indivisible = self.operation == Operation::Move && contents.prunes;
-        if plan.is_indivisible && apply::batches(&plan.changes).len() > 1 {
+        let dry_run = self.preview.dry_run;
+        plan.schema = self.schema.clone();
+        batches::divide(&self.client, &mut plan).await?;
+        let is_replacing_move = self.operation == Operation::Move && contents.prunes;
+        plan.is_indivisible |= is_replacing_move;
+        if is_replacing_move && plan.batches.len() > 1 {
             // After an interruption, a second run would delete the keys that the first has moved.
             let why = "a move with --delete must fit one transaction: use `cp --delete`, then `del --prefix`";
             return Err(Failure::invalid(why));
         }
         mistakes::check_prefix(contents, &plan)?;
-        mistakes::check_exclusions(contents, &plan, self.yes || self.dry_run)?;
+        mistakes::check_exclusions(contents, &plan, self.yes || dry_run)?;
         let excluded = contents.excluded.len() + plan.kept_excluded.len();
         if let Some(guard) = &self.source_guard
             && contents.records.len() + excluded <= MAX_GUARDED_KEYS
@@ -282,16 +368,18 @@ impl Job<'_> {
         if contents.is_nested {
             parents::warn(&self.client, contents, &plan).await;
         }
-        let shows_plan = self.dry_run || !is_import && format != Format::Json;
-        if shows_plan {
-            output::print_stored(format, render::plan(format, &plan, self.name(), self.dry_run).as_bytes())?;
+        // The plan is printed even if it does not fit a schema, because it shows why.
+        let rehearsal = if dry_run { apply::rehearse(&self.client, &mut plan).await } else { Ok(()) };
+        if dry_run || !is_import && format != Format::Json {
+            output::print_stored(format, render::plan(format, &plan, self.name(), self.preview).as_bytes())?;
         }
-        if self.dry_run || self.yes {
+        rehearsal?;
+        if dry_run || self.yes {
             return Ok(plan);
         }
         let removed = plan.changes.iter().filter(|change| change.action == Action::Remove).count();
         let existing = removed + count(&plan.changes, Action::Change) + plan.unchanged;
-        if removed > existing / 2 {
+        if contents.prunes && removed > existing / 2 {
             let existing = count_keys(existing);
             let prefix = quote_key(&contents.prefix);
             print_stderr(&format!(
@@ -317,7 +405,13 @@ impl Job<'_> {
         let format = self.args.write_out;
         let name = self.name();
         output::print_stored(format, render::outcome(format, plan, &applied, undo.as_deref()).as_bytes())?;
+        if undo.is_some() && plan.schema.is_some() {
+            print_stderr("an undo keeps the new schema, and fails if the old keys do not fit it");
+        }
         if let Some(failure) = applied.failure {
+            if applied.is_refused && applied.written.is_empty() {
+                return Err(failure);
+            }
             let counts = if applied.is_uncertain { "the counts may be too low; " } else { "" };
             return Err(Failure::new(
                 failure.code,

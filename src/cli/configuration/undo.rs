@@ -5,7 +5,7 @@ use std::io::Write;
 use clap::{ArgGroup, Args};
 
 use super::history::{Period, Selection, prefix_flag, suggest_oldest_revision};
-use crate::cli::args::{ClientArgs, Format, parse_revision};
+use crate::cli::args::{ClientArgs, Format, MessageArg, parse_revision};
 use crate::cli::exit::{Code, Failure, print_stderr};
 use crate::cli::render::undo as render;
 use crate::cli::render::undo::is_write;
@@ -55,6 +55,8 @@ pub struct UndoArgs {
     #[arg(short, long)]
     pub yes: bool,
     #[command(flatten)]
+    pub why: MessageArg,
+    #[command(flatten)]
     pub client: ClientArgs,
 }
 
@@ -89,7 +91,7 @@ pub fn undo(args: &UndoArgs) -> Result<(), Failure> {
         let why = "with --prefix or --to, specify which changes to revert: --since, --from or --revision";
         return Err(Failure::new(Code::BadArguments, why));
     }
-    let client = raw_client(&args.client)?;
+    let client = raw_client(&args.client)?.with_message(&args.why.message);
     let format = args.client.write_out;
     let print = |text: String| output::print_stored(format, text.as_bytes());
     let mut progress = None;

@@ -43,6 +43,8 @@ Examples:
   lograft lock cleanup                     hold the lock until Ctrl-C
   lograft lock backups --slots 3 -- ./backup.sh
                                            let at most three commands run at once
+  lograft lock cleanup --no-wait -- ./cleanup.sh
+                                           skip the command, with exit code 7, if the lock is held
   lograft lock cleanup --command-timeout 1m -- ./cleanup.sh
                                            give up after a minute, with exit code 7 if the lock is still held
 
@@ -71,6 +73,9 @@ pub struct LockArgs {
     /// How many clients may hold the lock at once, from 1 to 1000
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = value_parser!(u32).range(1..=i64::from(MAX_SLOTS)))]
     slots: u32,
+    /// Exit with 7 at once if the lock is held
+    #[arg(long)]
+    no_wait: bool,
     /// Lease TTL: how long the lock stays held if this process dies
     #[arg(long, value_name = "DURATION", value_parser = lease::ttl, default_value = "10s")]
     ttl: Duration,
@@ -142,7 +147,7 @@ pub async fn lock(args: &LockArgs) -> Result<(), Failure> {
     let client = &client(&args.client)?;
     let mut stop = signals()?;
     let request = client.lock(&args.name).slots(args.slots).ttl(args.ttl);
-    let max_wait = args.client.command_timeout;
+    let max_wait = if args.no_wait { Some(Duration::ZERO) } else { args.client.command_timeout };
     if !args.command.is_empty() {
         return run_command(client, request, args.ttl, max_wait, &args.command, &mut stop).await;
     }
@@ -227,6 +232,9 @@ async fn take(
     let failure = tokio::select! {
         lock = request.timeout(max_wait) => match lock {
             Ok(lock) => return Ok(lock),
+            Err(Error::LockHeld(_)) if max_wait.is_zero() => {
+                Failure::new(Code::NotAcquired, "the lock is held by another client")
+            }
             Err(Error::LockHeld(_)) => {
                 let why = format!("timed out after {max_wait:?}: the lock or leadership is held by another client");
                 Failure::new(Code::NotAcquired, why)

@@ -18,6 +18,7 @@ use lograft_client::v1::change_auth_request::Change;
 use lograft_config::parse_duration;
 use lograft_config::parse_size;
 use lograft_types::token;
+use serde_json::json;
 
 pub const AUTH_NOTES: &str = "\
 Examples:
@@ -351,6 +352,14 @@ fn add_token(
     file: Option<&Path>,
 ) -> Result<(), Failure> {
     let revocation = Change::RemoveToken(v1::Token { sha256: token.sha256.clone(), ..Default::default() });
+    let shown = if client.write_out == Format::Json {
+        let secret = file.is_none().then_some(secret);
+        render::line(&json!({"token": secret, "user": token.user, "sha256": token.sha256}))
+    } else if file.is_none() {
+        format!("{secret}\n")
+    } else {
+        String::new()
+    };
     let mut created = file.map(create_token_file).transpose()?;
     let remove_file = || file.map(std::fs::remove_file);
     if let Err(failure) = request(client, Change::AddToken(token)) {
@@ -359,11 +368,10 @@ fn add_token(
     }
 
     // Unlike `output::print`, this fails if stdout has no reader.
-    let written = match &mut created {
-        Some(file) => writeln!(file, "{secret}"),
-        None => writeln!(std::io::stdout(), "{secret}"),
+    let written = created.as_mut().map_or(Ok(()), |file| writeln!(file, "{secret}"));
+    let Err(error) = written.and_then(|()| std::io::stdout().write_all(shown.as_bytes())) else {
+        return Ok(());
     };
-    let Err(error) = written else { return Ok(()) };
     remove_file();
     let outcome = match request(client, revocation) {
         Ok(_) => "it has been revoked",

@@ -7,7 +7,7 @@ use std::os::unix::ffi::OsStrExt;
 use clap::Args;
 
 use super::keys::{Columns, Target, bytes, print_list};
-use crate::cli::args::{ClientArgs, Format};
+use crate::cli::args::{ClientArgs, Format, MessageArg};
 use crate::cli::configuration::history::prefix_flag;
 use crate::cli::configuration::undo::revert_command;
 use crate::cli::exit::{Failure, print_stderr};
@@ -53,13 +53,15 @@ pub struct DelArgs {
     #[arg(short, long)]
     pub yes: bool,
     #[command(flatten)]
+    pub why: MessageArg,
+    #[command(flatten)]
     pub client: ClientArgs,
 }
 
 /// Deletes a key, or all with a prefix.
 pub fn del(args: &DelArgs) -> Result<(), Failure> {
     let target = Target::parse(&args.key, &args.prefix)?;
-    let client = client(&args.client)?;
+    let client = client(&args.client)?.with_message(&args.why.message);
     match target {
         Target::Key(key) => run(delete_key(&client, args, key), INTERRUPTED_WRITE),
         Target::Prefix(prefix) if prefix.is_empty() => {

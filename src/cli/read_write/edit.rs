@@ -11,7 +11,7 @@ use clap::Args;
 use serde_json::{Value, json};
 use tokio::process::Command;
 
-use crate::cli::args::{ClientArgs, Format};
+use crate::cli::args::{ClientArgs, Format, MessageArg};
 use crate::cli::exit::{Code, Failure, print_stderr};
 use crate::cli::render;
 use crate::cli::subcommands::{CtrlC, client, input};
@@ -44,13 +44,15 @@ pub struct EditArgs {
     #[arg(short, long)]
     pub yes: bool,
     #[command(flatten)]
+    pub why: MessageArg,
+    #[command(flatten)]
     pub client: ClientArgs,
 }
 
 /// Edits the value of a key.
 pub async fn edit(args: &EditArgs) -> Result<(), Failure> {
     let editor = editor()?;
-    let client = client(&args.client)?;
+    let client = client(&args.client)?.with_message(&args.why.message);
     let key = args.key.as_bytes();
     let old = CtrlC::listen()?.interruptible(async { Ok(client.get(key).await?) }, "interrupted").await?;
     let old_value = old.as_ref().map_or(&[][..], Entry::value);

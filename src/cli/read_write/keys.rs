@@ -9,7 +9,7 @@ use bytes::Bytes;
 use clap::builder::{NonEmptyStringValueParser, OsStringValueParser, TypedValueParser};
 use clap::{Args, ValueEnum};
 
-use crate::cli::args::{ClientArgs, Format};
+use crate::cli::args::{ClientArgs, Format, MessageArg};
 use crate::cli::configuration::history::Past;
 use crate::cli::coordinate::lease;
 use crate::cli::exit::{Code, Failure};
@@ -113,6 +113,8 @@ pub struct SetArgs {
     /// Also print the previous value
     #[arg(long)]
     pub prev_kv: bool,
+    #[command(flatten)]
+    pub why: MessageArg,
     #[command(flatten)]
     pub client: ClientArgs,
 }
@@ -308,7 +310,7 @@ async fn get_prefix(client: &Client, args: &GetArgs, prefix: &OsStr) -> Result<b
 
 /// Stores a value.
 pub fn set(args: &SetArgs) -> Result<(), Failure> {
-    let client = client(&args.client)?;
+    let client = client(&args.client)?.with_message(&args.why.message);
     let value = match (args.value.as_deref(), &args.value_file) {
         _ if args.keep_value => Vec::new(),
         (_, Some(file)) => input(Some(file))?,

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use crate::cli::args::ClientArgs;
+use crate::cli::args::{ClientArgs, MessageArg};
 use crate::cli::exit::{Code, Failure};
 use crate::cli::render;
 use crate::cli::subcommands;
@@ -48,12 +48,14 @@ pub struct TxnArgs {
     /// File containing the transaction; stdin if omitted or "-"
     file: Option<PathBuf>,
     #[command(flatten)]
+    pub why: MessageArg,
+    #[command(flatten)]
     pub client: ClientArgs,
 }
 
 /// Runs a transaction.
 pub fn run(args: &TxnArgs) -> Result<(), Failure> {
-    let client = subcommands::client(&args.client)?;
+    let client = subcommands::client(&args.client)?.with_message(&args.why.message);
     let text = subcommands::read_input(args.file.as_deref(), |reader| text::read(reader, LIMIT))?;
     let is_json = text.trim_start().starts_with('{');
     let txn = if is_json { parse_txn(&text) } else { lines::parse(&text) };

@@ -12,12 +12,15 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use clap::Args;
+use lograft_os::job::Job;
+use rustix::process::Pid;
 use tokio::io::AsyncWriteExt;
-use tokio::process::Command;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::process::{Child, Command};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::keys::{Target, bytes, not_empty};
 use crate::cli::args::{ClientArgs, Format, parse_timeout};
+use crate::cli::coordinate::supervised::GRACE;
 use crate::cli::exit::{Failure, print_stderr};
 use crate::cli::render;
 use crate::cli::subcommands::{client, run};
@@ -91,11 +94,21 @@ pub struct WatchArgs {
     /// Cache the keys of --mirror in this binary file, and start from it while the cluster is unreachable
     #[arg(long, value_name = "FILE", requires = "mirror")]
     pub mirror_file: Option<PathBuf>,
+    /// Lay the keys of this prefix over those of --mirror; may be repeated, and later ones win
+    #[arg(long, value_name = "PREFIX", requires = "mirror")]
+    pub overrides: Vec<String>,
+    /// Stop a run of the command after this long, and count it as failed; 0 for no limit
+    #[arg(long, value_name = "DURATION", value_parser = parse_run_timeout, default_value = "5m")]
+    pub run_timeout: Duration,
     #[command(flatten)]
     pub client: ClientArgs,
     /// Command to run for each change, instead of printing it
     #[arg(last = true)]
     pub command: Vec<OsString>,
+}
+
+fn parse_run_timeout(text: &str) -> Result<Duration, String> {
+    if matches!(text, "0" | "0s") { Ok(Duration::MAX) } else { parse_timeout(text) }
 }
 
 /// Watches keys until interrupted or, with `--once`, until the first change.
@@ -259,6 +272,7 @@ async fn run_with_input(
 ) -> Result<(), String> {
     let Some((program, arguments)) = args.command.split_first() else { return Ok(()) };
     let cannot_run = |error| format!("{}: {error}", program.display());
+    let mut job = Job::new(false);
     let mut child = Command::new(program)
         .args(arguments)
         .envs(variables.iter().copied())
@@ -273,8 +287,24 @@ async fn run_with_input(
         let _ = stdin.write_all(input).await;
     };
 
-    let status = tokio::join!(child.wait(), writing).0.map_err(cannot_run)?;
+    let finished = timeout(args.run_timeout, async { tokio::join!(child.wait(), writing).0 }).await;
+    let Ok(status) = finished else {
+        stop(&mut job, &mut child).await;
+        return Err(format!("the command was stopped after {:?} (--run-timeout)", args.run_timeout));
+    };
+    let status = status.map_err(cannot_run)?;
     if status.success() { Ok(()) } else { Err(format!("the command failed ({status})")) }
+}
+
+/// Ends a command and its descendants, so that they cannot overwrite the work of the next run.
+async fn stop(job: &mut Job, child: &mut Child) {
+    let Some(pid) = child.id().and_then(|id| Pid::from_raw(id.cast_signed())) else { return };
+    job.started(pid, false);
+    job.terminate();
+    if timeout(GRACE, child.wait()).await.is_ok() {
+        job.reaped();
+    }
+    job.kill();
 }
 
 #[cfg(test)]

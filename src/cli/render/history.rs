@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use serde_json::json;
 use similar::TextDiff;
 
@@ -27,16 +28,25 @@ pub struct ChangeLines {
     detail: Detail,
     /// The width of each column; empty until the heading is rendered.
     widths: Vec<usize>,
+    /// The revision of the last change, whose message is already shown.
+    revision: u64,
 }
 
 impl ChangeLines {
     pub fn new(with_keys: bool, detail: Detail) -> Self {
-        Self { with_keys, detail, widths: Vec::new() }
+        Self { with_keys, detail, widths: Vec::new(), revision: 0 }
     }
 
-    /// Renders the next page. A change's value or diff is indented below it.
+    /// Renders the next page. A change's value or diff is indented below it, after the message of its revision.
     pub fn render(&mut self, changes: &[v1::Change]) -> String {
-        let row = |change| (change_row(change, self.with_keys), change_detail(change, self.detail));
+        let row = |change: &v1::Change| {
+            let is_first = std::mem::replace(&mut self.revision, change.revision) != change.revision;
+            let mut detail = change_detail(change, self.detail);
+            if is_first && !change.message.is_empty() {
+                detail = format!("message: {}\n{detail}", visible(&change.message, ""));
+            }
+            (change_row(change, self.with_keys), detail)
+        };
         let mut rows: Vec<_> = changes.iter().map(row).collect();
         if self.widths.is_empty() && !rows.is_empty() {
             let head = change_head(self.with_keys);
@@ -72,12 +82,18 @@ pub fn changes(format: Format, answer: &v1::ChangesResponse, with_keys: bool, de
                 Detail::Value => Some("VALUE"),
                 Detail::Diff => Some("DIFF"),
             };
+            let message_head =
+                answer.changes.iter().any(|change| !change.message.is_empty()).then_some("MESSAGE");
             let rows = answer.changes.iter().map(|change| {
                 let mut row = change_row(change, with_keys);
+                row.extend(message_head.map(|_| visible(&change.message, "")));
                 row.extend(detail_head.map(|_| multiline_cell(&change_detail(change, detail))));
                 row
             });
-            table(&[change_head(with_keys), Vec::from_iter(detail_head)].concat(), rows)
+            table(
+                &[change_head(with_keys), Vec::from_iter(message_head), Vec::from_iter(detail_head)].concat(),
+                rows,
+            )
         }
     }
 }
@@ -165,8 +181,22 @@ pub fn diff_below(format: Format, answer: &v1::DiffResponse, prefixes: [&[u8]; 2
     }
 }
 
+/// Returns a version that has only a value.
+pub fn version_of(bytes: &[u8]) -> v1::KeyVersion {
+    let (value, value_bytes) = text_or_bytes(bytes);
+    v1::KeyVersion { value, value_bytes, size_bytes: bytes.len() as u64, ..Default::default() }
+}
+
+/// Returns the two fields that a key or value has on the wire.
+pub fn text_or_bytes(bytes: &[u8]) -> (String, Bytes) {
+    str::from_utf8(bytes).map_or_else(
+        |_| (String::new(), Bytes::copy_from_slice(bytes)),
+        |text| (text.to_owned(), Bytes::new()),
+    )
+}
+
 /// Describes how two versions of a key differ: the lease, then text values as hunks and other values by their sizes.
-fn key_diff(before: Option<&v1::KeyVersion>, after: Option<&v1::KeyVersion>) -> String {
+pub fn key_diff(before: Option<&v1::KeyVersion>, after: Option<&v1::KeyVersion>) -> String {
     let leases = [before, after].map(|version| version.map_or(0, |version| version.lease));
     let mut lines = String::new();
     if leases[0] != leases[1] {

@@ -69,21 +69,44 @@ fn for_terminal(format: Format, text: &str) -> String {
     match format {
         Format::Simple | Format::Table => visible(text, "\n\t"),
         // The JSON serializer already escapes control characters below U+0020.
-        Format::Json => {
-            let escape = |c: char| {
-                if c.is_control() && c != '\n' { format!("\\u{:04x}", u32::from(c)) } else { c.to_string() }
-            };
-            text.chars().map(escape).collect()
-        }
+        Format::Json => escaped(text, "\n", |c| {
+            c.encode_utf16(&mut [0; 2]).iter().map(|unit| format!("\\u{unit:04x}")).collect()
+        }),
     }
 }
 
-/// Escapes control characters, which could break a table or control a terminal, except those in `except`.
+/// Escapes the characters that could break a table, control a terminal or deceive a reader, except those in `except`.
 pub fn visible(text: &str, except: &str) -> String {
-    let escape = |c: char| {
-        if c.is_control() && !except.contains(c) { c.escape_default().to_string() } else { c.to_string() }
-    };
-    text.chars().map(escape).collect()
+    escaped(text, except, |c| c.escape_default().to_string())
+}
+
+fn escaped(text: &str, except: &str, escape: fn(char) -> String) -> String {
+    let mut shown = String::with_capacity(text.len());
+    let mut previous = ' ';
+    for c in text.chars() {
+        if is_hidden(previous, c) && !except.contains(c) {
+            shown += &escape(c);
+            previous = ' ';
+        } else {
+            shown.push(c);
+            previous = c;
+        }
+    }
+    shown
+}
+
+/// Whether a character is a control, a line separator, or one that Unicode calls ignorable by default.
+fn is_hidden(previous: char, c: char) -> bool {
+    match c {
+        // Emoji and several scripts need the joiners, and the selectors of emoji style.
+        '\u{200c}' | '\u{200d}' | '\u{fe0e}' | '\u{fe0f}' => previous.is_ascii(),
+        '\u{ad}' | '\u{34f}' | '\u{61c}' | '\u{115f}' | '\u{1160}' | '\u{17b4}' | '\u{17b5}' => true,
+        '\u{180b}'..='\u{180f}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' => true,
+        '\u{2060}'..='\u{206f}' | '\u{3164}' | '\u{fe00}'..='\u{fe0f}' | '\u{feff}' | '\u{ffa0}' => true,
+        '\u{fff0}'..='\u{fffb}' | '\u{1bca0}'..='\u{1bca3}' | '\u{1d173}'..='\u{1d17a}' => true,
+        '\u{e0000}'..='\u{e0fff}' => true,
+        _ => c.is_control(),
+    }
 }
 
 /// A progress bar on stderr, hidden if that is not a terminal.
@@ -106,7 +129,7 @@ pub fn quoted(word: &str) -> String {
 
 /// Quotes any bytes for a shell. Control characters and invalid UTF-8 need the `$'…'` form.
 pub fn quoted_bytes(word: &[u8]) -> String {
-    if let Some(text) = str::from_utf8(word).ok().filter(|text| !text.contains(char::is_control)) {
+    if let Some(text) = str::from_utf8(word).ok().filter(|text| visible(text, "") == *text) {
         return quoted(text);
     }
     let escape = |byte: &u8| match byte {
@@ -131,6 +154,18 @@ pub async fn reader_gone() {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn invisible_characters_are_escaped_but_emoji_and_scripts_stay_whole() {
+        let stored = "ad\u{200d}min\u{202e}\u{e0041}";
+        assert_eq!(visible(stored, ""), r"ad\u{200d}min\u{202e}\u{e0041}");
+        let shown = for_terminal(Format::Json, &serde_json::to_string(stored).unwrap());
+        assert!(shown.is_ascii() && serde_json::from_str::<String>(&shown).unwrap() == stored, "{shown}");
+        assert_eq!(quoted_bytes("a\u{200b}".as_bytes()), r"$'a\xe2\x80\x8b'");
+        for text in ["⚠\u{fe0f}", "👩\u{200d}💻", "\u{6cc}\u{200c}\u{62e}"] {
+            assert_eq!(visible(text, ""), text);
+        }
+    }
 
     #[test]
     fn terminal_control_characters_in_stored_data_are_escaped() {

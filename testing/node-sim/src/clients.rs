@@ -589,7 +589,9 @@ fn writes(command: &Command, keys: u64) -> Vec<(Bytes, Option<Bytes>)> {
         Command::Set { key, value, .. } => vec![(key.clone(), Some(value.clone()))],
         Command::Delete { key, .. } => vec![(key.clone(), None)],
         Command::Txn(txn) => writes_of(txn, keys),
-        Command::Idempotent(_, command) | Command::Authenticated(_, command) => writes(command, keys),
+        Command::Idempotent(_, command)
+        | Command::Authenticated(_, command)
+        | Command::Annotated(_, command) => writes(command, keys),
         Command::Noop
         | Command::CompactTombstones { .. }
         | Command::Compact { .. }

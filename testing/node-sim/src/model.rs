@@ -222,6 +222,7 @@ impl Model {
             | Command::Upgrade { .. }
             | Command::Publish(_)
             | Command::Checkpoint(_)
+            | Command::Annotated(..)
             | Command::Authenticated(..)
             | Command::Idempotent(..) => false,
         };
@@ -462,7 +463,7 @@ impl<'m> Trial<'m> {
                 gone.iter().for_each(|item| drop(self.delete(&item.key)));
                 Effect::Revoked { lease: *lease, deleted: gone.len() as u64 }
             }
-            Command::Authenticated(..) | Command::Idempotent(..) => {
+            Command::Authenticated(..) | Command::Idempotent(..) | Command::Annotated(..) => {
                 unreachable!("`apply` unwraps these commands")
             }
         }

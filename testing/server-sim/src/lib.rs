@@ -11,7 +11,7 @@
 //! - [`faults`]: fault injection
 //! - the workloads: [`lifecycle`], [`keys`], [`locks`], [`auth`], [`certificates`], [`liveness`], [`backup`],
 //!   [`majority`], [`takeover`], [`recovery`], [`identity`], [`rejoin`], [`rollout`], [`services`],
-//!   [`deployments`], [`neighbors`]
+//!   [`deployments`], [`neighbors`], [`schemas`]
 //! - [`play`]: running one seed, and minimizing a failure
 //! - [`cost`]: a load without faults, whose instructions are counted
 //!
@@ -41,6 +41,7 @@ pub mod play;
 pub mod recovery;
 pub mod rejoin;
 pub mod rollout;
+pub mod schemas;
 pub mod services;
 pub mod simulation;
 pub mod takeover;

@@ -19,7 +19,7 @@ use crate::network::Profile;
 use crate::trace::{Lines, Trace};
 use crate::{
     Violation, auth, backup, certificates, deployments, identity, keys, lifecycle, liveness, locks, majority,
-    neighbors, recovery, rejoin, rollout, services, takeover,
+    neighbors, recovery, rejoin, rollout, schemas, services, takeover,
 };
 
 /// Real time after which a seed counts as hung. A seed normally takes seconds.
@@ -64,11 +64,13 @@ pub enum Workload {
     Deployments,
     /// A heavy tenant overloads the cluster, and a quiet one must keep its latency and its lease
     Neighbors,
+    /// Writers at all members race under a schema that changes, and no revision may violate it
+    Schemas,
 }
 
 impl Workload {
     /// All workloads.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 19] = [
         Self::Lifecycle,
         Self::Keys,
         Self::Locks,
@@ -87,6 +89,7 @@ impl Workload {
         Self::Services,
         Self::Deployments,
         Self::Neighbors,
+        Self::Schemas,
     ];
 
     /// The workload's name on the command line.
@@ -110,6 +113,7 @@ impl Workload {
             Self::Services => "services",
             Self::Deployments => "deployments",
             Self::Neighbors => "neighbors",
+            Self::Schemas => "schemas",
         }
     }
 
@@ -134,6 +138,7 @@ impl Workload {
             Self::Services => services::run(cluster, chance),
             Self::Deployments => deployments::run(cluster, chance),
             Self::Neighbors => neighbors::run(cluster, chance),
+            Self::Schemas => schemas::run(cluster, chance),
         }
     }
 }

@@ -93,13 +93,16 @@ async fn a_deletion_can_be_listed_and_undone_after_a_flood_of_small_changes_else
 async fn a_large_undo_takes_several_transactions_and_restores_every_value() {
     for protocol in PROTOCOLS {
         let (_cluster, client) = Client::start(1, protocol).await;
-        client.set_many(0..2100, 16).await;
+        client.set_many(0..10_100, 16).await;
         let before = client.pairs().await;
         let revision = client.write("Kv/DeleteRange", "prefix:'many/'").await;
         let done = client.undo(&format!("revision:{revision}")).await;
-        assert_eq!(done.iter().map(|response| response.keys.len()).collect::<Vec<_>>(), [0, 1000, 1000, 100]);
+        assert_eq!(
+            done.iter().map(|response| response.keys.len()).collect::<Vec<_>>(),
+            [&[0][..], &[1000; 10], &[100]].concat()
+        );
         assert!(!done[0].atomic);
-        assert_eq!((client.pairs().await, client.revision().await), (before, revision + 3));
+        assert_eq!((client.pairs().await, client.revision().await), (before, revision + 11));
     }
 }
 
@@ -266,17 +269,17 @@ async fn a_lease_id_that_is_granted_again_does_not_revive_the_keys_of_the_earlie
 async fn a_large_undo_stays_within_a_key_quota_that_its_result_satisfies() {
     for protocol in PROTOCOLS {
         let (mut cluster, client) = Client::start(1, protocol).await;
-        client.set_many(0..600, 4).await;
+        client.set_many(0..6000, 4).await;
         let before = client.pairs().await;
         let from = client.revision().await;
         // The keys to delete sort after the keys to create.
         client.write("Kv/DeleteRange", "prefix:'many/'").await;
-        client.set_many(600..1200, 4).await;
+        client.set_many(6000..12_000, 4).await;
         cluster.enable_auth().await;
-        let role = "keys{read:true write:true} quota{keys:600}";
+        let role = "keys{read:true write:true} quota{keys:6000}";
         let user = client.with_token(&cluster.add_user("user", role).await);
         let done = user.undo(&format!("prefix:'many/' from_revision:{from}")).await;
-        assert_eq!((done[0].atomic, done[0].total_keys), (false, 1200));
+        assert_eq!((done[0].atomic, done[0].total_keys), (false, 12_000));
         assert_eq!(user.pairs().await, before);
     }
 }

@@ -101,13 +101,13 @@ async fn a_prefix_is_compared_promoted_moved_and_restored() {
         store.fails(line, "", INVALID_INPUT, message);
     }
     assert_eq!(store.pairs("").await, before);
-    store.ok("import -", numbered("big/a/", 500, "v"));
+    store.ok("import -", numbered("big/a/", 5001, "v"));
     store.ok(&format!("set big/a/lock held --lease {}", store.ok("lease grant 1h", "")), "");
     store.fails("mv big/a/ big/b/ --prefix --delete", "", INVALID_INPUT, "must fit one transaction");
     let moved = store.ok("mv big/a/ big/b/ --prefix", "");
-    assert_eq!((store.pairs("big/a/").await.len(), store.pairs("big/b/").await.len()), (1, 500));
+    assert_eq!((store.pairs("big/a/").await.len(), store.pairs("big/b/").await.len()), (1, 5001));
     store.undo(&moved);
-    assert_eq!((store.pairs("big/a/").await.len(), store.pairs("big/b/").await.len()), (501, 0));
+    assert_eq!((store.pairs("big/a/").await.len(), store.pairs("big/b/").await.len()), (5002, 0));
     store.fails("mv s/a big/a/lock", "", INVALID_INPUT, "not overwriting 1 key with a granted lease");
 }
 

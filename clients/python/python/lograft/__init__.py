@@ -9,7 +9,7 @@ Start with `Client`, or with `AsyncClient` under asyncio:
 
 from ._async_client import AsyncClient
 from ._client import Client
-from ._data import Change, Entries, Entry, PastChange, Snapshot, Stale
+from ._data import Change, Entries, Entry, PastChange, Schema, Snapshot, Stale
 from ._errors import (
     CompactedError,
     ConditionFailedError,
@@ -59,6 +59,7 @@ __all__ = [
     "PermissionDeniedError",
     "Registration",
     "RejectedError",
+    "Schema",
     "Snapshot",
     "Stale",
     "Txn",

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import builtins
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, overload
 
 from . import _monitor
@@ -15,11 +15,14 @@ from ._data import (
     Entries,
     Entry,
     PastChange,
+    Schema,
     Snapshot,
     encode_json,
+    encode_schema,
     to_entries,
     to_entry,
     to_past_change,
+    to_schema,
 )
 from ._errors import LockHeldError
 from ._feeds import AsyncMirror, AsyncParsedMirror, AsyncWatch, OpeningFeed
@@ -88,10 +91,20 @@ class AsyncClient(AsyncOnly, BaseClient):
         ttl: float | None = None,
         keep_lease: bool = False,
         fenced_by: Lock | AsyncLock | Default = Default.UNFENCED,
+        message: str = "",
     ) -> int:
         """Store a value, and return the revision of the write."""
         call = self._native.set(
-            key, value, if_revision, if_absent, if_value, lease_id(lease), ttl, keep_lease, fence(fenced_by)
+            key,
+            value,
+            if_revision,
+            if_absent,
+            if_value,
+            lease_id(lease),
+            ttl,
+            keep_lease,
+            fence(fenced_by),
+            message,
         )
         return await finish(call)
 
@@ -107,6 +120,7 @@ class AsyncClient(AsyncOnly, BaseClient):
         ttl: float | None = None,
         keep_lease: bool = False,
         fenced_by: Lock | AsyncLock | Default = Default.UNFENCED,
+        message: str = "",
     ) -> int:
         """Like `set`, with the JSON of `value`, which `Entry.json` reads back."""
         return await self.set(
@@ -119,6 +133,7 @@ class AsyncClient(AsyncOnly, BaseClient):
             ttl=ttl,
             keep_lease=keep_lease,
             fenced_by=fenced_by,
+            message=message,
         )
 
     async def delete(
@@ -128,19 +143,25 @@ class AsyncClient(AsyncOnly, BaseClient):
         if_revision: int | None = None,
         if_value: Data | None = None,
         fenced_by: Lock | AsyncLock | Default = Default.UNFENCED,
+        message: str = "",
     ) -> bool:
         """Delete a key, and return whether it existed. The options are those of `set`."""
-        return await finish(self._native.delete(key, if_revision, if_value, fence(fenced_by)))
+        return await finish(self._native.delete(key, if_revision, if_value, fence(fenced_by), message))
 
-    async def delete_prefix(self, prefix: Data) -> int:
+    async def delete_prefix(self, prefix: Data, *, message: str = "") -> int:
         """Delete all keys with a non-empty prefix in one revision, and return their number."""
-        return await finish(self._native.delete_prefix(prefix))
+        return await finish(self._native.delete_prefix(prefix, message))
 
     async def update(
-        self, key: Data, fn: Callable[[Entry | None], Data | Awaitable[Data]], *, ttl: float | None = None
+        self,
+        key: Data,
+        fn: Callable[[Entry | None], Data | Awaitable[Data]],
+        *,
+        ttl: float | None = None,
+        message: str = "",
     ) -> int:
         """Store the value that `fn` computes from the current entry, and return the revision."""
-        step = await finish(self._native.update(key, ttl))
+        step = await finish(self._native.update(key, ttl, message))
         while not isinstance(step, int):
             row, update = step
             value = fn(to_entry(row))
@@ -157,9 +178,21 @@ class AsyncClient(AsyncOnly, BaseClient):
         """Restart the TTL that a key was set with, and return whether the key exists."""
         return await finish(self._native.renew(key))
 
-    def txn(self) -> AsyncTxn:
+    async def set_schema(self, prefix: str, schema: Mapping[str, Any] | str, *, overrides: str = "") -> None:
+        """Set the JSON Schema of a prefix; see `Client.set_schema`."""
+        await finish(self._native.set_schema(prefix, encode_schema(schema), overrides))
+
+    async def delete_schema(self, prefix: str) -> None:
+        """Delete the schema of a prefix, and keep its keys."""
+        await finish(self._native.delete_schema(prefix))
+
+    async def schemas(self, prefix: Data = "") -> builtins.list[Schema]:
+        """List the schemas that apply to any key with a prefix, and whose keys the user may read."""
+        return [to_schema(*row) for row in await finish(self._native.schemas(prefix))]
+
+    def txn(self, *, message: str = "") -> AsyncTxn:
         """Start a transaction. If a condition fails, it executes only its `or_` operations."""
-        return AsyncTxn(self)
+        return AsyncTxn(self, message)
 
     def watch(
         self,
@@ -196,17 +229,26 @@ class AsyncClient(AsyncOnly, BaseClient):
         return OpeningFeed(start())
 
     @overload
-    def mirror(self, prefix: Data, *, file: Path | None = None) -> OpeningFeed[AsyncMirror, Snapshot]: ...
+    def mirror(
+        self, prefix: Data, *, overrides: Sequence[str] = (), file: Path | None = None
+    ) -> OpeningFeed[AsyncMirror, Snapshot]: ...
 
     @overload
     def mirror(
-        self, prefix: Data, *, file: Path | None = None, parse: Parse[V], indexed_lists: bool = False
+        self,
+        prefix: Data,
+        *,
+        overrides: Sequence[str] = (),
+        file: Path | None = None,
+        parse: Parse[V],
+        indexed_lists: bool = False,
     ) -> OpeningFeed[AsyncParsedMirror[V], Snapshot]: ...
 
     def mirror(
         self,
         prefix: Data,
         *,
+        overrides: Sequence[str] = (),
         file: Path | None = None,
         parse: Parse[V] | None = None,
         indexed_lists: bool = False,
@@ -214,10 +256,10 @@ class AsyncClient(AsyncOnly, BaseClient):
         """Load all keys with a prefix, and keep them up to date in the background; see `Client.mirror`."""
 
         async def start() -> AsyncMirror:
-            call, requests = self._native.mirror(prefix, absolute(file), parse is not None)
+            call, requests = self._native.mirror(prefix, overrides, absolute(file), parse is not None)
             if parse is None or requests is None:
                 return AsyncMirror(prefix, await finish(call))
-            parser = Parser(requests, parse, indexed_lists)
+            parser = Parser(requests, prefix, parse, indexed_lists)
             return AsyncParsedMirror(prefix, await finish(call), parser)
 
         return OpeningFeed(start())

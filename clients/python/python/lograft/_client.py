@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import builtins
-from collections.abc import Callable
-from typing import TYPE_CHECKING, overload
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, overload
 
 from . import _monitor
 from ._base import BaseClient, Path, absolute
@@ -13,10 +13,13 @@ from ._data import (
     Entries,
     Entry,
     PastChange,
+    Schema,
     encode_json,
+    encode_schema,
     to_entries,
     to_entry,
     to_past_change,
+    to_schema,
 )
 from ._errors import LockHeldError
 from ._feeds import Mirror, ParsedMirror, Watch
@@ -108,6 +111,7 @@ class Client(BaseClient):
         ttl: float | None = None,
         keep_lease: bool = False,
         fenced_by: Lock | AsyncLock | Default = Default.UNFENCED,
+        message: str = "",
     ) -> int:
         """Store a value, and return the revision of the write.
 
@@ -122,9 +126,19 @@ class Client(BaseClient):
             keep_lease: Leave an existing key attached to its lease. By default, a write detaches it.
             fenced_by: Write only while this lock is held, and raise `LockLostError` otherwise.
                 `None`, as from a failed `try_lock`, raises `TypeError`.
+            message: Why the change is made, in up to 1,024 bytes. `history` and the audit log show it.
         """
         call = self._native.set(
-            key, value, if_revision, if_absent, if_value, lease_id(lease), ttl, keep_lease, fence(fenced_by)
+            key,
+            value,
+            if_revision,
+            if_absent,
+            if_value,
+            lease_id(lease),
+            ttl,
+            keep_lease,
+            fence(fenced_by),
+            message,
         )
         return call.wait()
 
@@ -140,6 +154,7 @@ class Client(BaseClient):
         ttl: float | None = None,
         keep_lease: bool = False,
         fenced_by: Lock | AsyncLock | Default = Default.UNFENCED,
+        message: str = "",
     ) -> int:
         """Like `set`, with the JSON of `value`, which `Entry.json` reads back."""
         return self.set(
@@ -152,6 +167,7 @@ class Client(BaseClient):
             ttl=ttl,
             keep_lease=keep_lease,
             fenced_by=fenced_by,
+            message=message,
         )
 
     def delete(
@@ -161,21 +177,24 @@ class Client(BaseClient):
         if_revision: int | None = None,
         if_value: Data | None = None,
         fenced_by: Lock | AsyncLock | Default = Default.UNFENCED,
+        message: str = "",
     ) -> bool:
         """Delete a key, and return whether it existed. The options are those of `set`."""
-        return self._native.delete(key, if_revision, if_value, fence(fenced_by)).wait()
+        return self._native.delete(key, if_revision, if_value, fence(fenced_by), message).wait()
 
-    def delete_prefix(self, prefix: Data) -> int:
+    def delete_prefix(self, prefix: Data, *, message: str = "") -> int:
         """Delete all keys with a non-empty prefix in one revision, and return their number."""
-        return self._native.delete_prefix(prefix).wait()
+        return self._native.delete_prefix(prefix, message).wait()
 
-    def update(self, key: Data, fn: Callable[[Entry | None], Data], *, ttl: float | None = None) -> int:
+    def update(
+        self, key: Data, fn: Callable[[Entry | None], Data], *, ttl: float | None = None, message: str = ""
+    ) -> int:
         """Store the value that `fn` computes from the current entry, and return the revision.
 
         If another client changes the key in between, `fn` is called again. If `fn` raises, nothing is
         written. An existing key keeps its lease or TTL, and a new one expires after `ttl` seconds.
         """
-        step = self._native.update(key, ttl).wait()
+        step = self._native.update(key, ttl, message).wait()
         while not isinstance(step, int):
             row, update = step
             value = fn(to_entry(row))
@@ -193,9 +212,28 @@ class Client(BaseClient):
         """
         return self._native.renew(key).wait()
 
-    def txn(self) -> Txn:
+    def set_schema(self, prefix: str, schema: Mapping[str, Any] | str, *, overrides: str = "") -> None:
+        """Set the JSON Schema of a prefix that ends with a slash, as in `Settings.model_json_schema()`.
+
+        From then on, a write after which the keys would not fit raises `InvalidArgumentError` with the
+        reason `SCHEMA_VIOLATION`. So does this call, if they do not.
+
+        Args:
+            overrides: Also check each folder below this prefix, as laid over the keys by a `mirror`.
+        """
+        self._native.set_schema(prefix, encode_schema(schema), overrides).wait()
+
+    def delete_schema(self, prefix: str) -> None:
+        """Delete the schema of a prefix, and keep its keys."""
+        self._native.delete_schema(prefix).wait()
+
+    def schemas(self, prefix: Data = "") -> builtins.list[Schema]:
+        """List the schemas that apply to any key with a prefix, and whose keys the user may read."""
+        return [to_schema(*row) for row in self._native.schemas(prefix).wait()]
+
+    def txn(self, *, message: str = "") -> Txn:
         """Start a transaction. If a condition fails, it executes only its `or_` operations."""
-        return Txn(self)
+        return Txn(self, message)
 
     def watch(
         self,
@@ -232,17 +270,24 @@ class Client(BaseClient):
         return Watch(prefix, *call.wait())
 
     @overload
-    def mirror(self, prefix: Data, *, file: Path | None = None) -> Mirror: ...
+    def mirror(self, prefix: Data, *, overrides: Sequence[str] = (), file: Path | None = None) -> Mirror: ...
 
     @overload
     def mirror(
-        self, prefix: Data, *, file: Path | None = None, parse: Parse[V], indexed_lists: bool = False
+        self,
+        prefix: Data,
+        *,
+        overrides: Sequence[str] = (),
+        file: Path | None = None,
+        parse: Parse[V],
+        indexed_lists: bool = False,
     ) -> ParsedMirror[V]: ...
 
     def mirror(
         self,
         prefix: Data,
         *,
+        overrides: Sequence[str] = (),
         file: Path | None = None,
         parse: Parse[V] | None = None,
         indexed_lists: bool = False,
@@ -250,18 +295,20 @@ class Client(BaseClient):
         """Load all keys with a prefix, and keep them up to date in the background.
 
         Args:
+            overrides: Lay the keys of these prefixes over the mirror's, and later ones win. In a mirror of
+                `prod/` with the override `canary/`, the key `canary/limit` appears as `prod/limit`.
             file: Also keep the keys there, and open from them, as `stale`, while the cluster is unreachable.
                 Only its owner can read the file, and a denial deletes it.
             parse: A function that turns the result of `Snapshot.nested` into the mirror's `value`. It runs
-                once for each state, on another thread. If it raises, that is logged without any value, and
+                for each state, on another thread. If it raises, that is logged without any value, and
                 the mirror and its file keep the last valid state. If there is none, opening raises
                 `InvalidArgumentError`.
             indexed_lists: For `parse`; see `Snapshot.nested`.
         """
-        call, requests = self._native.mirror(prefix, absolute(file), parse is not None)
+        call, requests = self._native.mirror(prefix, overrides, absolute(file), parse is not None)
         if parse is None or requests is None:
             return Mirror(prefix, call.wait())
-        parser = Parser(requests, parse, indexed_lists)
+        parser = Parser(requests, prefix, parse, indexed_lists)
         return ParsedMirror(prefix, call.wait(), parser)
 
     def register(

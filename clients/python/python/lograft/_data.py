@@ -110,6 +110,19 @@ class PastChange(_Keyed):
     """Whether the key existed after the change, but the history no longer has that value."""
     cause: Cause | None = None
     """For a deletion, if known: a client has deleted the key, it has expired, or its lease was revoked."""
+    message: str | None = None
+    """What the user has said about the revision."""
+
+
+@dataclass(frozen=True, slots=True)
+class Schema:
+    """The JSON Schema of a prefix."""
+
+    prefix: str
+    json: Any
+    """The schema, parsed."""
+    overrides: str | None
+    """The prefix whose folders are each checked as laid over `prefix`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -172,6 +185,14 @@ def to_stale(row: _native._Stale | None) -> Stale | None:
     return Stale(error, datetime.fromtimestamp(since, timezone.utc))
 
 
+def encode_schema(schema: Mapping[str, Any] | str) -> str:
+    return schema if isinstance(schema, str) else json.dumps(schema, indent=2)
+
+
+def to_schema(prefix: str, text: str, overrides: str) -> Schema:
+    return Schema(prefix, json.loads(text), overrides or None)
+
+
 def to_entries(rows: list[_native._Entry], revision: int) -> Entries:
     entries = Entries(Entry(*row) for row in rows)
     entries.revision = revision
@@ -179,8 +200,8 @@ def to_entries(rows: list[_native._Entry], revision: int) -> Entries:
 
 
 def to_past_change(row: _native._PastChange) -> PastChange:
-    key, revision, time_ms, user, (before, before_compacted), (after, after_compacted), cause = row
+    key, revision, time_ms, user, (old, old_compacted), (new, new_compacted), cause, message = row
     time = datetime.fromtimestamp(time_ms / 1000, timezone.utc)
     return PastChange(
-        key, revision, time, user, to_entry(before), to_entry(after), before_compacted, after_compacted, cause
+        key, revision, time, user, to_entry(old), to_entry(new), old_compacted, new_compacted, cause, message
     )

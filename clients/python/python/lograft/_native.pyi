@@ -1,4 +1,5 @@
 import builtins
+from collections.abc import Sequence
 from os import PathLike
 from typing import Any, Generic, Literal, TypeAlias, TypeVar, final
 
@@ -28,7 +29,7 @@ _Entry: TypeAlias = tuple[bytes, bytes, int, int, int, int | None]
 _Cause: TypeAlias = Literal["deleted", "expired", "revoked"] | None
 _Change: TypeAlias = tuple[bytes, Literal["set", "delete", "reset"], int, _Entry | None, _Cause, str | None]
 _PastValue: TypeAlias = tuple[_Entry | None, bool]
-_PastChange: TypeAlias = tuple[bytes, int, int, str | None, _PastValue, _PastValue, _Cause]
+_PastChange: TypeAlias = tuple[bytes, int, int, str | None, _PastValue, _PastValue, _Cause, str | None]
 _Stale: TypeAlias = tuple[Error, float]
 _Lock: TypeAlias = tuple[Hold, str, int]
 _Operation: TypeAlias = tuple[str, bytes, bytes, int | None, float | None]
@@ -92,12 +93,21 @@ class Client:
         ttl: float | None,
         keep_lease: bool,
         fenced_by: Hold | None,
+        message: str,
     ) -> Call[int]: ...
     def delete(
-        self, key: _Data, if_revision: int | None, if_value: _Data | None, fenced_by: Hold | None
+        self,
+        key: _Data,
+        if_revision: int | None,
+        if_value: _Data | None,
+        fenced_by: Hold | None,
+        message: str,
     ) -> Call[bool]: ...
-    def delete_prefix(self, prefix: _Data) -> Call[int]: ...
-    def update(self, key: _Data, ttl: float | None) -> Call[_Step]: ...
+    def delete_prefix(self, prefix: _Data, message: str) -> Call[int]: ...
+    def set_schema(self, prefix: str, json: str, overrides: str) -> Call[object]: ...
+    def delete_schema(self, prefix: str) -> Call[object]: ...
+    def schemas(self, prefix: _Data) -> Call[builtins.list[tuple[str, str, str]]]: ...
+    def update(self, key: _Data, ttl: float | None, message: str) -> Call[_Step]: ...
     def ttl(self, key: _Data) -> Call[float | None]: ...
     def renew(self, key: _Data) -> Call[bool]: ...
     def txn(
@@ -105,6 +115,7 @@ class Client:
         conditions: builtins.list[Condition],
         operations: builtins.list[_Operation],
         fenced_by: Hold | None,
+        message: str,
     ) -> Call[tuple[bool, int, builtins.list[_Entry]]]: ...
     def watch(
         self,
@@ -115,7 +126,9 @@ class Client:
         resume: str | int | None,
         exact: bool,
     ) -> Call[tuple[Feed, str | None]]: ...
-    def mirror(self, prefix: _Data, file: str | None, parses: bool) -> tuple[Call[Feed], Parser | None]: ...
+    def mirror(
+        self, prefix: _Data, overrides: Sequence[str], file: str | None, parses: bool
+    ) -> tuple[Call[Feed], Parser | None]: ...
     def register(
         self, key: _Data, value: _Data, ttl: float, check: tuple[str | None, float, float] | None
     ) -> Call[Registration]: ...

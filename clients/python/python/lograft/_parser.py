@@ -9,7 +9,9 @@ from collections.abc import Callable, Iterable
 from typing import Any, Generic, TypeAlias, TypeVar
 
 from . import _native
+from ._data import Data
 from ._errors import Error
+from ._readings import Readings
 
 V = TypeVar("V")
 Parse: TypeAlias = Callable[[dict[str, Any]], V]
@@ -20,7 +22,8 @@ class Parser(Generic[V]):
 
     value: V
 
-    def __init__(self, native: _native.Parser, parse: Parse[V], indexed_lists: bool) -> None:
+    def __init__(self, native: _native.Parser, prefix: Data, parse: Parse[V], indexed_lists: bool) -> None:
+        self._prefix = _native.encode(prefix)
         self._parse = parse
         self._indexed_lists = indexed_lists
         threading.Thread(target=self._run, args=[native], name="lograft-parse", daemon=True).start()
@@ -35,10 +38,16 @@ class Parser(Generic[V]):
             document = snapshot.nested(self._indexed_lists)
         except Error as error:
             return str(error)
-        try:
-            value = self._parse(document)
-        except BaseException as error:
-            return _describe(error, document)
+        readings = Readings(snapshot, self._prefix, self._indexed_lists)
+        while True:
+            try:
+                value = self._parse(document)
+                break
+            except BaseException as error:
+                other = readings.after(error)
+                if other is None:
+                    return _describe(error, document)
+                document = other
         if inspect.iscoroutine(value):
             value.close()
             return "`parse` must not be a coroutine function"

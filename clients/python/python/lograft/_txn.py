@@ -91,7 +91,8 @@ class TxnResult:
 
 
 class _BaseTxn:
-    def __init__(self, client: BaseClient) -> None:
+    def __init__(self, client: BaseClient, message: str) -> None:
+        self._message = message
         self._client = client
         self._conditions: list[_native.Condition] = []
         self._operations: list[_native._Operation] = []
@@ -152,7 +153,7 @@ class _BaseTxn:
         return self
 
     def _send(self) -> _native.Call[tuple[bool, int, list[_native._Entry]]]:
-        return self._client._native.txn(self._conditions, self._operations, self._fence)
+        return self._client._native.txn(self._conditions, self._operations, self._fence, self._message)
 
     def __repr__(self) -> str:
         sizes = f"conditions={len(self._conditions)} operations={len(self._operations)}"

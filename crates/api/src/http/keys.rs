@@ -122,6 +122,7 @@ async fn set_existing(call: Call, mut set: v1::SetRequest) -> Result<v1::SetResp
         request_id: std::mem::take(&mut set.request_id),
         issued_revision: std::mem::take(&mut set.issued_revision),
         if_lease: set.if_lease.take(),
+        message: std::mem::take(&mut set.message),
         compare: vec![exists],
         success: vec![v1::Op { op: Some(v1::op::Op::Set(set)) }],
         failure: Vec::new(),

@@ -95,12 +95,13 @@ pub(super) const SET: Operation = json("set", "Store the body as a key's value",
             "ttl",
             "ttl_ms",
             "issued_revision",
+            "message",
         ],
     )
     .metered(Metering::Write);
 
 pub(super) const DELETE: Operation = json("delete", "Delete a key, if it exists", "DeleteResponse")
-    .request("DeleteRequest", &["if_mod_revision", "prev_kv", "if_lease", "issued_revision"]);
+    .request("DeleteRequest", &["if_mod_revision", "prev_kv", "if_lease", "issued_revision", "message"]);
 
 pub(super) const LIST: Operation = json("list", "List or count keys", "ListResponse").request(
     "ListRequest",
@@ -127,11 +128,30 @@ pub(super) const LIST: Operation = json("list", "List or count keys", "ListRespo
 pub(super) const DELETE_RANGE: Operation =
     json("deleteRange", "Delete a range of keys", "DeleteRangeResponse").request(
         "DeleteRangeRequest",
-        &["prefix", "start", "end", "limit", "prev_kv", "if_lease", "issued_revision"],
+        &["prefix", "start", "end", "limit", "prev_kv", "if_lease", "issued_revision", "message"],
     );
 
 pub(super) const TXN: Operation =
     json("txn", "Execute a transaction", "TxnResponse").request("TxnRequest", &[]).metered(Metering::Write);
+
+pub(super) const APPLY: Operation =
+    json("apply", "Change many keys and a schema in one revision", "ApplyResponse")
+        .request("ApplyRequest", &[])
+        .metered(Metering::Write);
+
+pub(super) const SCHEMAS: Operation = json("listSchemas", "List schemas", "SchemasResponse")
+    .request("SchemasRequest", &["prefix", "start_after"]);
+
+pub(super) const SET_SCHEMA: Operation =
+    json("setSchema", "Store the body as the schema of a prefix", "ApplyResponse")
+        .request("Schema", &["prefix", "overrides"])
+        .required(&["prefix"])
+        .metered(Metering::Write);
+
+pub(super) const DELETE_SCHEMA: Operation =
+    json("deleteSchema", "Delete the schema of a prefix", "ApplyResponse")
+        .request("Schema", &["prefix"])
+        .required(&["prefix"]);
 
 pub(super) const WATCH: Operation = Operation::new("watch", "Stream changes", Reply::Events("WatchResponse"))
     .request(
@@ -147,6 +167,7 @@ pub(super) const WATCH: Operation = Operation::new("watch", "Stream changes", Re
             "no_set",
             "no_delete",
             "no_coalesce",
+            "more_prefixes",
         ],
     );
 
@@ -185,7 +206,7 @@ pub(super) const DIFF: Operation =
 
 pub(super) const UNDO: Operation =
     Operation::new("undo", "Revert the changes of a period", Reply::Events("UndoResponse"))
-        .request("UndoRequest", selection!("revision", "dry_run"))
+        .request("UndoRequest", selection!("revision", "dry_run", "message"))
         .metered(Metering::MultiWrite);
 
 pub(super) const LEASES: Operation = json("listLeases", "List leases", "LeaseListResponse")

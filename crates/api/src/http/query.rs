@@ -46,8 +46,8 @@ fn field(operation: &Operation, name: &str) -> Option<&'static Field> {
         .or_else(|| find(&full_name))
 }
 
-/// The only parameter that may be given more than once, as in etcd's probes.
-const REPEATABLE: &str = "exclude";
+/// The parameters that may be given more than once.
+const REPEATABLE: [&str; 2] = ["exclude", "more_prefixes"];
 
 /// A request's query parameters. Unknown and duplicate parameters are rejected.
 #[derive(Debug, Default)]
@@ -70,7 +70,8 @@ impl Query {
                     quote(name)
                 )));
             }
-            if name != REPEATABLE && parameters.iter().any(|(earlier, _)| *earlier == name) {
+            if !REPEATABLE.contains(&name.as_str()) && parameters.iter().any(|(earlier, _)| *earlier == name)
+            {
                 return Err(Error::invalid(format!("parameter {name:?} is given twice")));
             }
             parameters.push((name, value));
@@ -101,8 +102,10 @@ impl Query {
                 "uint64" => encoding::uint64::encode(tag, &number()?, &mut message),
                 "uint32" => encoding::uint64::encode(tag, &number()?.min(u32::MAX.into()), &mut message),
                 "string" => {
-                    let text = self.text(name)?.unwrap_or_default().to_owned();
-                    encoding::string::encode(tag, &text, &mut message);
+                    for (_, value) in self.parameters.iter().filter(|(given, _)| given == name) {
+                        let text = str::from_utf8(value).map_err(|error| not_utf8(name, &error))?;
+                        encoding::string::encode(tag, &text.to_owned(), &mut message);
+                    }
                 }
                 "bytes" if matches!(name, "key" | "start" | "end") => {
                     encoding::bytes::encode(tag, &self.key(name)?, &mut message);

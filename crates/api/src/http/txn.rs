@@ -16,16 +16,24 @@ use lograft_proto::v1;
 
 /// Executes the transaction in the request body.
 pub(super) async fn txn(call: Call, parts: Parts, _: Query, body: Bytes) -> HandlerResult {
-    let request_id = request_id(&parts.headers)?;
     let mut txn = body::decode(&call, body, |text| parse_txn(text).map_err(|error| shorten(&error))).await?;
-    if !request_id.is_empty() {
-        if !txn.request_id.is_empty() && txn.request_id != request_id {
-            let why = "the Idempotency-Key and the request_id of the transaction differ: give one of them";
-            return Err(Error::invalid(why));
-        }
-        txn.request_id = request_id;
-    }
+    add_request_id(&parts, &mut txn.request_id)?;
     Ok(respond::long(&call, call.clone().txn(txn).await?).await)
+}
+
+/// Sets the request id of a body to the `Idempotency-Key`, if there is one.
+pub(super) fn add_request_id(parts: &Parts, in_body: &mut String) -> Result<(), Error> {
+    let request_id = request_id(&parts.headers)?;
+    if request_id.is_empty() {
+        return Ok(());
+    }
+    if !in_body.is_empty() && *in_body != request_id {
+        return Err(Error::invalid(
+            "the Idempotency-Key and the request_id of the transaction differ: give one of them",
+        ));
+    }
+    *in_body = request_id;
+    Ok(())
 }
 
 /// Removes all keys of a range.

@@ -17,8 +17,8 @@ async fn delete_prefix(api: &Client, prefix: &str) -> u64 {
 
 /// Creates and deletes more keys than one transaction of an undo takes. Returns the revision of the deletion.
 async fn delete_many(api: &Client) -> u64 {
-    for number in 0..1001 {
-        api.set(set(&format!("k{number:04}"))).await.unwrap();
+    for number in 0..10_001 {
+        api.set(set(&format!("k{number:05}"))).await.unwrap();
     }
     delete_prefix(api, "k").await
 }
@@ -27,11 +27,11 @@ async fn delete_many(api: &Client) -> u64 {
 async fn a_large_page_is_limited_only_by_its_size() {
     let api = Client::new();
     let revision = delete_many(&api).await - 1;
-    for (large_page, limit, keys) in [(false, 0, 1000), (true, 0, 1001), (true, 5, 5)] {
+    for (large_page, limit, keys) in [(false, 0, 1000), (true, 0, 10_001), (true, 5, 5)] {
         let list =
             v1::ListRequest { prefix: "k".to_owned(), revision, large_page, limit, ..Default::default() };
         let page = api.list(list).await.unwrap();
-        assert_eq!((page.kvs.len(), page.more), (keys, keys < 1001));
+        assert_eq!((page.kvs.len(), page.more), (keys, keys < 10_001));
     }
 }
 
@@ -75,7 +75,7 @@ async fn a_failed_undo_reports_whether_it_may_have_written_and_can_be_repeated()
         api.script.recover();
     }
     let mut responses = api.undo(undo(revision)).await.unwrap();
-    assert_eq!(next(&mut responses).await.unwrap().total_keys, 1);
+    assert_eq!(next(&mut responses).await.unwrap().total_keys, 9001);
 }
 
 #[tokio::test]

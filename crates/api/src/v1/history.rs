@@ -103,7 +103,7 @@ impl Call {
                 ));
             }
         };
-        let request = Undo { range, since, to, dry_run: undo.dry_run };
+        let request = Undo { range, since, to, dry_run: undo.dry_run, message: undo.message };
         Ok(self.service().undo(&self.context, request).await?.map_ok(undo_response).boxed())
     }
 
@@ -174,6 +174,7 @@ fn change(change: &PastChange, with_values: bool) -> v1::Change {
         key,
         key_bytes,
         cause: delete_cause(change.cause),
+        message: change.message.as_deref().unwrap_or_default().to_owned(),
     }
 }
 

@@ -28,6 +28,7 @@ impl Call {
             if_lease: set.if_lease.map(LeaseId::new),
             request_id: request_id(std::mem::take(&mut set.request_id), set.issued_revision),
             prev_kv: set.prev_kv,
+            message: std::mem::take(&mut set.message),
         };
         let (key, value, lease) = set_arguments(set)?;
         let reply = self.service().set(&self.context, key, value, lease, options).await?;
@@ -40,6 +41,7 @@ impl Call {
             if_lease: delete.if_lease.map(LeaseId::new),
             request_id: request_id(delete.request_id, delete.issued_revision),
             prev_kv: delete.prev_kv,
+            message: delete.message,
         };
         let key = either("key", (delete.key, delete.key_bytes))?;
         let Reply { header: reply_header, value } =
@@ -60,6 +62,7 @@ impl Call {
             prev_kv: delete.prev_kv,
             if_lease: delete.if_lease.map(LeaseId::new),
             request_id: request_id(std::mem::take(&mut delete.request_id), delete.issued_revision),
+            message: std::mem::take(&mut delete.message),
             range: deleted_range(delete, self.limits())?,
         };
         let Reply { header: reply_header, value } =

@@ -14,12 +14,13 @@ use crate::call::Call;
 impl Call {
     pub(crate) async fn txn(self, mut txn: v1::TxnRequest) -> Result<v1::TxnResponse, Error> {
         let request_id = request_id(std::mem::take(&mut txn.request_id), txn.issued_revision);
+        let message = std::mem::take(&mut txn.message);
         let if_lease = txn.if_lease.take().map(LeaseId::new);
         let mut converter = Converter { limits: self.limits(), only_serializable: None };
         let txn = Txn { if_lease, ..converter.txn(txn)? };
         let consistency = consistency(converter.only_serializable == Some(true));
         let Reply { header: reply_header, value } =
-            self.service().txn(&self.context, txn, request_id, consistency).await?;
+            self.service().txn_with_message(&self.context, txn, message, request_id, consistency).await?;
         Ok(self
             .offload(value.size_bytes(), move || v1::TxnResponse {
                 header: header(reply_header),
@@ -38,7 +39,7 @@ struct Converter<'a> {
 
 impl Converter<'_> {
     fn txn(&mut self, txn: v1::TxnRequest) -> Result<Txn, Error> {
-        check_no_options(None, txn.if_lease, &txn.request_id)?;
+        check_no_options(None, txn.if_lease, [&txn.request_id, &txn.message])?;
         let compare = txn.compare.into_iter().map(compare).collect::<Result<_, _>>()?;
         let mut operations = |operations: Vec<v1::Op>| -> Result<Vec<Op>, Error> {
             operations.into_iter().map(|operation| self.operation(operation)).collect()
@@ -56,17 +57,21 @@ impl Converter<'_> {
         use v1::op::Op as Wire;
         Ok(match operation.op {
             Some(Wire::Set(set)) => {
-                check_no_options(set.if_mod_revision, set.if_lease, &set.request_id)?;
+                check_no_options(set.if_mod_revision, set.if_lease, [&set.request_id, &set.message])?;
                 let prev_kv = set.prev_kv;
                 let (key, value, lease) = kv::set_arguments(set)?;
                 Op::Set { key, value, lease, prev_kv }
             }
             Some(Wire::Delete(delete)) => {
-                check_no_options(delete.if_mod_revision, delete.if_lease, &delete.request_id)?;
+                check_no_options(
+                    delete.if_mod_revision,
+                    delete.if_lease,
+                    [&delete.request_id, &delete.message],
+                )?;
                 Op::Delete { key: either("key", (delete.key, delete.key_bytes))?, prev_kv: delete.prev_kv }
             }
             Some(Wire::DeleteRange(delete)) => {
-                check_no_options(None, delete.if_lease, &delete.request_id)?;
+                check_no_options(None, delete.if_lease, [&delete.request_id, &delete.message])?;
                 if delete.limit > 0 {
                     return Err(Error::invalid(
                         "DeleteRange does not support limit in a transaction: set end to bound the range instead",
@@ -98,7 +103,7 @@ impl Converter<'_> {
     }
 }
 
-fn compare(compare: v1::Compare) -> Result<Compare, Error> {
+pub(super) fn compare(compare: v1::Compare) -> Result<Compare, Error> {
     use v1::compare::{Operand as Wire, Result as Relation};
     let invalid = |what: &str| Error::invalid(format!("a comparison {what}"));
     let key = either("key", (compare.key, compare.key_bytes))?;
@@ -133,21 +138,21 @@ fn compare(compare: v1::Compare) -> Result<Compare, Error> {
     Ok(Compare { keys, result, operand })
 }
 
-/// Rejects `if_mod_revision`, `if_lease` and `request_id` on an operation inside a transaction. Conditions and the
-/// request id must be set on the transaction itself.
+/// Rejects `if_mod_revision`, `if_lease`, `request_id` and `message` on an operation inside a transaction. They
+/// must be set on the transaction itself.
 fn check_no_options(
     if_mod_revision: Option<u64>,
     if_lease: Option<u64>,
-    request_id: &str,
+    texts: [&str; 2],
 ) -> Result<(), Error> {
     if if_mod_revision.is_some() {
         return Err(Error::invalid(
             "if_mod_revision is not allowed on an operation: use the transaction's comparisons",
         ));
     }
-    if if_lease.is_some() || !request_id.is_empty() {
+    if if_lease.is_some() || texts != ["", ""] {
         return Err(Error::invalid(
-            "if_lease and request_id are not allowed on an operation: set them on the transaction",
+            "if_lease, request_id and message are not allowed on an operation: set them on the transaction",
         ));
     }
     Ok(())

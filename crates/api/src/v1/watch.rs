@@ -1,7 +1,7 @@
 //! Watches.
 
 use futures_util::stream::{BoxStream, StreamExt, TryStreamExt};
-use lograft_kv::{Change, EventFilter, Position, VersionedValue};
+use lograft_kv::{Change, EventFilter, KeyRange, Position, VersionedValue};
 use lograft_proto::v1;
 use lograft_service::{Error, WatchBatch, WatchOptions, WatchStart};
 use lograft_types::Revision;
@@ -49,7 +49,9 @@ impl Call {
         let first = (watch.start, watch.start_bytes);
         let range = key_range(prefix, first, (watch.end, watch.end_bytes), self.limits())?;
         let range = key_or_range((watch.key, watch.key_bytes), range, self.limits())?;
-        self.service().watch(&self.context, range, start, options).await
+        let more = watch.more_prefixes.into_iter().map(|prefix| KeyRange::prefix(&prefix.into()));
+        let ranges: Vec<_> = [range].into_iter().chain(more).collect();
+        self.service().watch(&self.context, &ranges, start, options).await
     }
 }
 
@@ -64,6 +66,7 @@ pub(crate) fn watch_response(batch: &WatchBatch) -> v1::WatchResponse {
         restart: changes.starts_over,
         position: if batch.is_resumable { changes.position.to_string() } else { String::new() },
         lineage_id: batch.lineage,
+        more_prefixes: batch.ranges as u32 - 1,
     }
 }
 

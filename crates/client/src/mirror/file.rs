@@ -26,6 +26,8 @@ const BYTES_PER_SECOND: u32 = 2 << 20;
 pub(super) struct MirrorFile {
     path: PathBuf,
     prefix: Bytes,
+    /// The prefix and the overrides, to which the file belongs.
+    scope: Bytes,
     retry: Retry,
     /// The version that the file has, or `Some(None)` if it was deleted. `None` after a failed write.
     stored: Option<Option<u64>>,
@@ -39,10 +41,12 @@ fn wanted_version<T>(state: &State<T>) -> Option<u64> {
 }
 
 impl MirrorFile {
-    pub(super) fn new(client: &RawClient, path: PathBuf, prefix: Bytes) -> Self {
+    pub(super) fn new(client: &RawClient, path: PathBuf, prefix: Bytes, overrides: &[String]) -> Self {
+        let scope = [&prefix[..]].into_iter().chain(overrides.iter().map(String::as_bytes));
+        let scope = scope.collect::<Vec<_>>().join(&0).into();
         let retry = Retry::new(client, "mirror file", path.as_os_str().as_encoded_bytes());
         // A mirror that opens from its file has the version 1.
-        Self { path, prefix, retry, stored: Some(Some(1)), size_bytes: 0 }
+        Self { path, prefix, scope, retry, stored: Some(Some(1)), size_bytes: 0 }
     }
 
     /// Fails if the path has something that a mirror must not replace.
@@ -59,7 +63,8 @@ impl MirrorFile {
     pub(super) async fn read(&self) -> Option<(Snapshot, SystemTime)> {
         let path = self.path.clone();
         let prefix = self.prefix.clone();
-        let read = spawn_blocking(move || read(&path, prefix)).await.ok()?;
+        let scope = self.scope.clone();
+        let read = spawn_blocking(move || read(&path, prefix, &scope)).await.ok()?;
         read.inspect_err(|error| self.retry.warn(&format!("ignored: {error}"))).ok()
     }
 
@@ -90,9 +95,10 @@ impl MirrorFile {
     /// Replaces the file, or deletes it for `None`. Returns whether that has succeeded.
     pub(super) async fn store(&mut self, snapshot: Option<Snapshot>) -> bool {
         let path = self.path.clone();
+        let scope = self.scope.clone();
         let store = move || match snapshot {
             Some(snapshot) => {
-                let bytes = format::encode(&snapshot);
+                let bytes = format::encode(&snapshot, &scope);
                 replace(&path, &bytes).map(|()| bytes.len())
             }
             None => delete(&path).map(|()| 0),
@@ -138,12 +144,12 @@ fn find(path: &Path) -> io::Result<Option<(PathBuf, File)>> {
     }
 }
 
-fn read(path: &Path, prefix: Bytes) -> io::Result<(Snapshot, SystemTime)> {
+fn read(path: &Path, prefix: Bytes, scope: &[u8]) -> io::Result<(Snapshot, SystemTime)> {
     let (_, mut file) = find(path)?.ok_or_else(|| io::Error::other("it does not exist"))?;
     let mut bytes = Vec::new();
     file.rewind()?;
     file.read_to_end(&mut bytes)?;
-    Ok((format::decode(&bytes, prefix)?, file.metadata()?.modified()?))
+    Ok((format::decode(&bytes, prefix, scope)?, file.metadata()?.modified()?))
 }
 
 fn replace(path: &Path, contents: &[u8]) -> io::Result<()> {

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
+use super::layers::Layers;
 use super::{Snapshot, State};
 use crate::raw::Received;
 use crate::retry::{Retry, wall_clock};
@@ -28,6 +29,7 @@ const QUIET_TIME: Duration = Duration::from_millis(200);
 /// Reads a watch, and holds back its changes until they lead to the state of one revision.
 pub(super) struct Follower {
     watch: RawWatch,
+    layers: Option<Layers>,
     state: watch::Sender<State>,
     behind: Arc<Notify>,
     /// Whether `pending` replaces all keys.
@@ -43,11 +45,17 @@ pub(super) struct Follower {
 }
 
 impl Follower {
-    pub(super) fn new(watch: RawWatch, state: watch::Sender<State>, behind: Arc<Notify>) -> Self {
+    pub(super) fn new(
+        watch: RawWatch,
+        layers: Option<Layers>,
+        state: watch::Sender<State>,
+        behind: Arc<Notify>,
+    ) -> Self {
         let pending = BTreeMap::new();
         let grace_end = Instant::now();
         Self {
             watch,
+            layers,
             state,
             behind,
             is_reset: false,
@@ -215,24 +223,26 @@ impl Follower {
     fn publish(&mut self) {
         let Some(revision) = self.held_revision else { return };
         let is_protected = self.is_in_outage() || Instant::now() < self.grace_end;
-        if is_protected && self.loses_leased_key(&self.state.borrow().snapshot) {
+        let loses_leased_key = || match &self.layers {
+            Some(layers) => self.loses_leased_key(&layers.stored),
+            None => self.loses_leased_key(&self.state.borrow().snapshot),
+        };
+        if is_protected && loses_leased_key() {
             return;
         }
 
         self.held_revision = None;
+        let is_reset = take(&mut self.is_reset);
+        let mut changes = take(&mut self.pending);
+        if let Some(layers) = &mut self.layers {
+            changes = layers.apply(is_reset, changes);
+        }
         self.state.send_modify(|State { snapshot, version, .. }| {
-            if self.is_reset || !self.pending.is_empty() {
+            if is_reset || !changes.is_empty() {
                 *version += 1;
             }
             snapshot.revision = revision;
-            if take(&mut self.is_reset) {
-                snapshot.entries = Default::default();
-            }
-            snapshot.entries =
-                snapshot.entries.update_many(take(&mut self.pending), |key, change, _| match change {
-                    Change::Set(entry) => Some((key, entry)),
-                    Change::Delete { .. } | Change::Reset => None,
-                });
+            snapshot.apply(is_reset, changes);
         });
     }
 

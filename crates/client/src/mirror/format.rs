@@ -1,6 +1,6 @@
 //! The contents of a mirror's file: [`MAGIC`], a version (1 byte), and a body.
 //!
-//! The body is a CRC-32C (4 bytes, little-endian) of the prefix and the rest, and then a `ListResponse` in protobuf. Up
+//! The body is a CRC-32C (4 bytes, little-endian) of the prefixes and the rest, and then a `ListResponse` in protobuf. Up
 //! to release 0.6, a file had only the body.
 
 use std::io::{self, Read};
@@ -17,19 +17,19 @@ const MAGIC: &[u8] = b"lograft mirror\0";
 const VERSION: u8 = 1;
 const CHECKSUM_BYTES: usize = 4;
 
-pub(super) fn encode(snapshot: &Snapshot) -> Vec<u8> {
+pub(super) fn encode(snapshot: &Snapshot, scope: &[u8]) -> Vec<u8> {
     let message = encode_list(snapshot.revision, snapshot.iter().map(Entry::to_wire).collect());
-    [MAGIC, &[VERSION], &checksum(&snapshot.prefix, &message), &message].concat()
+    [MAGIC, &[VERSION], &checksum(scope, &message), &message].concat()
 }
 
-pub(super) fn decode(bytes: &[u8], prefix: Bytes) -> io::Result<Snapshot> {
+pub(super) fn decode(bytes: &[u8], prefix: Bytes, scope: &[u8]) -> io::Result<Snapshot> {
     let body = match bytes.strip_prefix(MAGIC) {
         Some([VERSION, body @ ..]) => body,
         Some([_, ..]) => return Err(io::Error::other("it is corrupt, or was written by a newer release")),
         Some([]) | None => bytes,
     };
     let message = match body.split_first_chunk() {
-        Some((stored, message)) if *stored == checksum(&prefix, message) && !message.is_empty() => message,
+        Some((stored, message)) if *stored == checksum(scope, message) && !message.is_empty() => message,
         Some(_) | None => return Err(io::Error::other("it is corrupt, or belongs to another prefix")),
     };
 

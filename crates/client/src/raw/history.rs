@@ -84,7 +84,7 @@ impl RawClient {
     pub fn undo(&self, request: v1::UndoRequest) -> Undo {
         Undo {
             client: self.clone(),
-            request,
+            request: v1::UndoRequest { message: self.message_or(request.message), ..request },
             stream: None,
             keys_left: None,
             reported: BTreeSet::new(),

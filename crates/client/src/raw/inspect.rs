@@ -27,6 +27,14 @@ impl RawClient {
         self.read("/lograft.v1.Cluster/Top", &v1::TopRequest {}).await
     }
 
+    /// Lists one page of schemas.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn schemas(&self, request: &v1::SchemasRequest) -> Result<v1::SchemasResponse, Error> {
+        self.read("/lograft.v1.Kv/Schemas", request).await.map_err(Error::for_new_method)
+    }
+
     /// Returns the largest folders and keys with a prefix.
     ///
     /// # Errors

@@ -11,6 +11,7 @@ use super::call::{Call, Responses};
 use super::{Error, RawClient, v1};
 use crate::entry::{owned, revision_of};
 use crate::retry::Retry;
+use crate::{Cause, Reason};
 
 /// A stream that carries nothing for this long is reopened. Nodes send progress notifications every 10 seconds.
 ///
@@ -186,6 +187,14 @@ impl RawWatch {
             let at = *at;
             let why = match timeout(self.silence, stream.next::<v1::WatchResponse>()).await {
                 Ok(Ok(Some(response))) => {
+                    if response.more_prefixes as usize != self.request.more_prefixes.len() {
+                        self.stream = None;
+                        self.client.fail_over(at);
+                        let address = self.client.endpoints[at].address();
+                        let why = format!("{address} cannot watch several prefixes: upgrade it to 0.7");
+                        let reason = Some(Reason::UpgradeRequired);
+                        return Err(Error::Rejected(Cause { reason, ..why.into() }));
+                    }
                     let cluster = response.header.as_ref().map(|header| header.cluster_id);
                     self.client.cluster.responded(cluster);
                     let known_lineage = Some(response.lineage_id).filter(|lineage| *lineage != 0);

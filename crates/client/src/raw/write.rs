@@ -113,7 +113,7 @@ macro_rules! writes {
     )+};
 }
 
-writes!(SetRequest, DeleteRequest, TxnRequest);
+writes!(SetRequest, DeleteRequest, TxnRequest, ApplyRequest);
 
 impl Write for v1::DeleteRangeRequest {
     fn encoded(&self) -> Bytes {
@@ -155,7 +155,8 @@ impl RawClient {
     /// # Errors
     /// See [`Error`]: [`Error::UnknownOutcome`] if it may or may not be stored.
     pub async fn set(&self, set: v1::SetRequest) -> Result<v1::SetResponse, Error> {
-        self.write("/lograft.v1.Kv/Set", set).await
+        self.write("/lograft.v1.Kv/Set", v1::SetRequest { message: self.message_or(set.message), ..set })
+            .await
     }
 
     /// Raises the cluster's feature level to that of the release which all members run. This cannot be undone.
@@ -171,7 +172,11 @@ impl RawClient {
     /// # Errors
     /// See [`Error`]: [`Error::UnknownOutcome`] if it may or may not be removed.
     pub async fn delete(&self, delete: v1::DeleteRequest) -> Result<v1::DeleteResponse, Error> {
-        self.write("/lograft.v1.Kv/Delete", delete).await
+        self.write(
+            "/lograft.v1.Kv/Delete",
+            v1::DeleteRequest { message: self.message_or(delete.message), ..delete },
+        )
+        .await
     }
 
     /// Removes all keys of a range.
@@ -182,7 +187,11 @@ impl RawClient {
         &self,
         delete: v1::DeleteRangeRequest,
     ) -> Result<v1::DeleteRangeResponse, Error> {
-        self.write("/lograft.v1.Kv/DeleteRange", delete).await
+        self.write(
+            "/lograft.v1.Kv/DeleteRange",
+            v1::DeleteRangeRequest { message: self.message_or(delete.message), ..delete },
+        )
+        .await
     }
 
     /// Executes a transaction.
@@ -190,7 +199,30 @@ impl RawClient {
     /// # Errors
     /// See [`Error`]: [`Error::UnknownOutcome`] if it may or may not have taken effect.
     pub async fn txn(&self, txn: v1::TxnRequest) -> Result<v1::TxnResponse, Error> {
-        self.write("/lograft.v1.Kv/Txn", txn).await
+        self.write("/lograft.v1.Kv/Txn", v1::TxnRequest { message: self.message_or(txn.message), ..txn })
+            .await
+    }
+
+    /// Changes many keys and a schema in one revision, or checks that.
+    ///
+    /// # Errors
+    /// See [`Error`]. Before the upgrade to 0.7 is finalized, the reason is [`Reason::UpgradeRequired`](crate::Reason::UpgradeRequired).
+    pub async fn apply(&self, apply: v1::ApplyRequest) -> Result<v1::ApplyResponse, Error> {
+        const METHOD: &str = "/lograft.v1.Kv/Apply";
+        let apply = v1::ApplyRequest { message: self.message_or(apply.message), ..apply };
+        let result =
+            if apply.dry_run { self.read(METHOD, &apply).await } else { self.write(METHOD, apply).await };
+        result.map_err(Error::for_new_method)
+    }
+
+    /// Returns a client on the same connections whose writes have this message, unless they have their own.
+    #[must_use]
+    pub fn with_message(&self, message: &str) -> Self {
+        Self { message: (!message.is_empty()).then(|| message.into()), ..self.clone() }
+    }
+
+    pub(super) fn message_or(&self, own: String) -> String {
+        self.message.as_deref().filter(|_| own.is_empty()).map_or(own, str::to_owned)
     }
 
     /// Sends a write, and retries after a lost response if it has a request id. See [`super::Options::request_ids`].

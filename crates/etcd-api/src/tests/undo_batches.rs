@@ -9,7 +9,7 @@ use super::audit_completeness::new_lines;
 use super::*;
 
 /// No two values of this size fit into one transaction of an undo.
-const LARGE_BYTES: usize = 600_000;
+const LARGE_BYTES: usize = 1_100_000;
 
 /// The transactions of the undo, in order: the key, the action, and the size of the value before and after it.
 const BATCHES: [(&str, Action, Option<usize>, Option<usize>); 3] = [

@@ -144,6 +144,14 @@ pub enum Refusal {
     NoRateLimit,
     /// The command needs a higher feature level than the store's.
     UpgradeRequired,
+    /// The command writes under a schema, and has no [`Check`](crate::Check) that still holds.
+    Unchecked,
+    /// The prefix has no schema.
+    NoSchema,
+    /// The prefix of a schema or of its overrides would lie within another.
+    SchemasOverlap,
+    /// All schemas together would exceed [`MAX_SCHEMAS_BYTES`](crate::MAX_SCHEMAS_BYTES).
+    SchemasFull,
 }
 
 impl Effect {

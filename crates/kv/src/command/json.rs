@@ -29,6 +29,9 @@
 //!
 //! An auth change is nested: `{"command":"ACCESS","change":{"set_user":{"name":"ann","roles":["app"]}}}`.
 //!
+//! A SET, DELETE or TXN may have the fields of an [`Annotation`](crate::Annotation): `message`, `schema` and `brief`
+//! before its request id, and `checked` at its end.
+//!
 //! An idempotent SET, DELETE or TXN ends with `"request_id":"…"` and, if the client supplied it, the revision at which
 //! the request was first sent: `"issued_revision":7`. The user, if any, follows: `"user":"ann"`. The leader may append
 //! its time to any command; see `json/time.rs`.
@@ -202,8 +205,12 @@ pub(crate) fn request_id_suffix(
         let user = serde_json::to_string(user_ref).expect("a user should serialize to JSON");
         suffix += Cow::from(format!(",\"user\":{user}"));
     }
-    if let Command::Txn(Txn { large_result_bytes: Some(bytes), .. }) = command {
+    if let Command::Txn(Txn { large_result_bytes: Some(bytes), .. }) = command.inner() {
         suffix += Cow::from(format!(",\"large\":{bytes}"));
+    }
+    if let Some(check) = command.annotation().and_then(|annotation| annotation.check) {
+        let check = serde_json::to_string(&check).expect("a check should serialize to JSON");
+        suffix += Cow::from(format!(",\"checked\":{check}"));
     }
     suffix + "}"
 }

@@ -1,59 +1,50 @@
 //! The archive: changesets that outlive the history's log, so that a flood of changes cannot erase the past of other
 //! keys.
 //!
-//! The log has no gaps. Before it can lose a changeset, the older ones of other groups move here, into one queue for
-//! each [`Group`]. A read can use the archive despite its gaps, because each record names the previous change of its
-//! key, which reveals a missing one.
+//! The log has no gaps. Before it can lose a changeset, the older ones of other folders move here. A read can use the
+//! archive despite its gaps, because each record names the previous change of its key, which reveals a missing one.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::ops::Bound;
 
-use itertools::Itertools;
 use lograft_types::Revision;
 
-use super::changeset::{Changeset, Record};
-use super::deque::Deque;
-use super::group::Group;
+use super::changeset::Changeset;
+use crate::map::ordered_map::{MapValue, OrderedMap};
 
 /// See the [module](self). Cloning is O(1).
 #[derive(Clone, Debug, Default)]
 pub(super) struct Archive {
-    /// No queue is empty.
-    queues: Arc<BTreeMap<Group, Queue>>,
+    /// By revision, in big-endian order.
+    changesets: OrderedMap<Changeset>,
 }
 
-/// Changesets in order of revision.
-type Queue = Deque<(Revision, Changeset)>;
+/// The time takes the place of a revision, so that a search for one skips the older branches.
+impl MapValue for Changeset {
+    fn revised_at(&self) -> Revision {
+        Revision::new(self.author.time_ms)
+    }
+}
 
-/// Returns the changesets of a queue after revision `known`, up to and including `last`.
-fn between(
-    queue: &Queue,
-    known: Revision,
-    last: Revision,
-) -> impl DoubleEndedIterator<Item = (Revision, &Changeset)> {
-    let count_through = |through| queue.partition_point(|(revision, _)| *revision <= through);
-    let found = (count_through(known)..count_through(last)).filter_map(|position| queue.get(position));
-    found.map(|(revision, changeset)| (*revision, changeset))
+const fn key(revision: Revision) -> [u8; 8] {
+    revision.get().to_be_bytes()
+}
+
+fn with_revision<'a>((key, changeset): (&[u8], &'a Changeset)) -> (Revision, &'a Changeset) {
+    (Revision::new(u64::from_be_bytes(key.try_into().expect("a key should be a revision"))), changeset)
 }
 
 impl Archive {
-    pub(super) fn is_empty(&self) -> bool {
-        self.queues.is_empty()
+    pub(super) const fn is_empty(&self) -> bool {
+        self.changesets.is_empty()
     }
 
-    /// Returns the record of a key's change at a revision.
-    pub(super) fn find(&self, key: &[u8], revision: Revision) -> Option<&Record> {
-        let groups = [Group::for_key(key), Group::MIXED];
-        groups.iter().filter_map(|group| self.queues.get(group)).find_map(|queue| {
-            let (found, changeset) = queue.get(queue.partition_point(|(at, _)| *at < revision))?;
-            (*found == revision).then(|| changeset.find(key))?
-        })
+    pub(super) fn get(&self, revision: Revision) -> Option<&Changeset> {
+        self.changesets.get(&key(revision))
     }
 
     /// Returns the changesets after revision `known`, oldest first.
-    pub(super) fn after(&self, known: Revision) -> impl Iterator<Item = (Revision, &Changeset)> {
-        let queues = self.queues.values().map(|queue| between(queue, known, Revision::new(u64::MAX)));
-        queues.kmerge_by(|(one, _), (other, _)| one < other)
+    pub(super) fn after(&self, known: Revision) -> impl Iterator<Item = (Revision, &Changeset)> + use<'_> {
+        self.changesets.range_from(Bound::Excluded(&key(known))).map(with_revision)
     }
 
     /// Returns the changesets after revision `known`, up to and including `last`, newest first.
@@ -62,49 +53,35 @@ impl Archive {
         known: Revision,
         last: Revision,
     ) -> impl Iterator<Item = (Revision, &Changeset)> {
-        let queues = self.queues.values().map(|queue| between(queue, known, last).rev());
-        queues.kmerge_by(|(one, _), (other, _)| one > other)
+        let end = [&key(last)[..], &[0]].concat();
+        let found = self.changesets.reversed_before(Some(&end)).map(with_revision);
+        found.take_while(move |(revision, _)| *revision > known)
     }
 
     /// Returns the last archived revision that was written before a time, in milliseconds since the Unix epoch.
     pub(super) fn revision_before(&self, time_ms: u64) -> Option<Revision> {
-        let last = |queue: &Queue| {
-            let count = queue.partition_point(|(_, changeset)| changeset.author.time_ms < time_ms);
-            queue.get(count.checked_sub(1)?).map(|(revision, _)| *revision)
-        };
-        self.queues.values().filter_map(last).max()
+        let mut later = self.changesets.range_since(Bound::Unbounded, Revision::new(time_ms));
+        let first_later = later.find(|(_, changeset)| changeset.author.time_ms >= time_ms);
+        let last = self.changesets.reversed_before(first_later.map(|(key, _)| key)).next()?;
+        Some(with_revision(last).0)
     }
 
     /// Returns the changeset of a revision, unless a clone shares it.
     pub(super) fn get_unshared(&mut self, revision: Revision) -> Option<&mut Changeset> {
-        Arc::get_mut(&mut self.queues)?.values_mut().find_map(|queue| {
-            let (found, changeset) = queue.get_unshared(queue.partition_point(|(at, _)| *at < revision))?;
-            (*found == revision).then_some(changeset)
-        })
+        self.changesets.get_unshared(&key(revision))
     }
 
-    /// Adds a changeset that is newer than all others.
-    pub(super) fn push(&mut self, group: Group, revision: Revision, changeset: Changeset) {
-        Arc::make_mut(&mut self.queues).entry(group).or_default().push_back((revision, changeset));
+    pub(super) fn insert(&mut self, revision: Revision, changeset: Changeset) {
+        self.changesets.insert(&key(revision), changeset);
     }
 
-    /// Removes any changeset up to and including a revision; `None` if there is none.
+    pub(super) fn remove(&mut self, revision: Revision) -> Changeset {
+        self.changesets.remove(&key(revision)).expect("the revision should be in the archive")
+    }
+
+    /// Removes the oldest changeset, unless it is after `through`.
     pub(super) fn pop_through(&mut self, through: Revision) -> Option<(Revision, Changeset)> {
-        let is_due = |queue: &Queue| queue.get(0).is_some_and(|(oldest, _)| *oldest <= through);
-        let (&group, _) = self.queues.iter().find(|(_, queue)| is_due(queue))?;
-        self.pop(group)
-    }
-
-    /// Removes the oldest changeset of a group.
-    pub(super) fn pop(&mut self, group: Group) -> Option<(Revision, Changeset)> {
-        // Do not copy a shared map for nothing.
-        self.queues.get(&group)?;
-        let queues = Arc::make_mut(&mut self.queues);
-        let queue = queues.get_mut(&group)?;
-        let oldest = queue.pop_front();
-        if queue.len() == 0 {
-            queues.remove(&group);
-        }
-        oldest
+        let (oldest, _) = self.after(Revision::new(0)).next().filter(|(oldest, _)| *oldest <= through)?;
+        Some((oldest, self.remove(oldest)))
     }
 }

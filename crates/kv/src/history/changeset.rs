@@ -1,12 +1,13 @@
 //! The records of the history: one [`Changeset`] per revision, with one [`Record`] per changed key.
 
+use std::ops::{Add, Sub};
 use std::slice;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use lograft_types::{LeaseId, MAX_NAME_BYTES, Revision};
 
-use super::group::Group;
+use super::place::{Place, Shared};
 use crate::command::effect::VersionedValue;
 use crate::command::selection::KeyRange;
 use crate::map::key::Key;
@@ -23,7 +24,7 @@ const VALUE_BYTES: u64 = 112;
 const ALLOCATION_BYTES: u64 = 24;
 
 /// The memory charged for a changeset, in bytes.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Size {
     /// Everything but the values.
     pub(super) record_bytes: u64,
@@ -54,6 +55,28 @@ impl Size {
 
     pub(super) const fn total_bytes(self) -> u64 {
         self.record_bytes + self.value_bytes
+    }
+}
+
+impl Add for Size {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self {
+            record_bytes: self.record_bytes + other.record_bytes,
+            value_bytes: self.value_bytes + other.value_bytes,
+        }
+    }
+}
+
+impl Sub for Size {
+    type Output = Self;
+
+    fn sub(self, other: Self) -> Self {
+        Self {
+            record_bytes: self.record_bytes - other.record_bytes,
+            value_bytes: self.value_bytes - other.value_bytes,
+        }
     }
 }
 
@@ -213,8 +236,10 @@ enum Records {
         records: Arc<[Record]>,
         /// The positions of the records, in key order.
         by_key: Arc<[u32]>,
-        /// Eviction needs it for each changeset that it removes behind this one.
-        group: Group,
+        /// With the first key, the place of all. Eviction needs it for each changeset that it removes behind this one.
+        shared: Shared,
+        /// It is here rather than in the author, because this variant has room for it.
+        message: Option<Arc<str>>,
     },
 }
 
@@ -223,8 +248,8 @@ impl Changeset {
     ///
     /// Several changes of one key become one, because a key has one state per revision. The API rejects such
     /// transactions, but the state machine must handle every entry.
-    pub(crate) fn new(author: Author, records: &mut Vec<Record>) -> Self {
-        if records.len() == 1 {
+    pub(crate) fn new(author: Author, message: Option<Arc<str>>, records: &mut Vec<Record>) -> Self {
+        if records.len() == 1 && message.is_none() {
             return Self { author, records: Records::One(records.remove(0)) };
         }
         let mut records = std::mem::take(records);
@@ -243,22 +268,31 @@ impl Changeset {
             is_repeated
         });
         if repeated.is_empty() {
-            let group = Group::for_keys(records.iter().map(|record| &*record.key));
+            let others = records[1..].iter().map(|record| &*record.key);
+            let shared = others.fold(Place::of(&records[0].key), Place::and).shared;
             return Self {
                 author,
-                records: Records::Many { records: records.into(), by_key: by_key.into(), group },
+                records: Records::Many { records: records.into(), by_key: by_key.into(), shared, message },
             };
         }
         repeated.sort_unstable();
         let distinct = records.into_iter().enumerate().filter(|(at, _)| repeated.binary_search(at).is_err());
-        Self::new(author, &mut distinct.map(|(_, record)| record).collect())
+        Self::new(author, message, &mut distinct.map(|(_, record)| record).collect())
     }
 
-    /// Returns the group of the keys. O(1).
-    pub(super) fn group(&self) -> Group {
+    /// Returns the place of the keys. O(1).
+    pub(super) fn place(&self) -> Place<'_> {
         match &self.records {
-            Records::One(record) => Group::for_key(&record.key),
-            Records::Many { group, .. } => *group,
+            Records::One(record) => Place::of(&record.key),
+            Records::Many { records, shared, .. } => Place { key: &records[0].key, shared: *shared },
+        }
+    }
+
+    /// Returns what the author has said about the changes.
+    pub(crate) const fn message(&self) -> Option<&Arc<str>> {
+        match &self.records {
+            Records::One(_) => None,
+            Records::Many { message, .. } => message.as_ref(),
         }
     }
 
@@ -318,7 +352,8 @@ impl Changeset {
     /// Returns the memory charged for the changeset.
     pub(super) fn size(&self) -> Size {
         let user_bytes = allocated_bytes(self.author.user.as_ref().map_or(0, |user| user.len()));
-        let mut size = Size { record_bytes: user_bytes, value_bytes: 0 };
+        let message_bytes = allocated_bytes(self.message().map_or(0, |message| message.len()));
+        let mut size = Size { record_bytes: user_bytes + message_bytes, value_bytes: 0 };
         self.records().iter().for_each(|record| size.add_record(&record.key, record.value()));
         size
     }

@@ -1,24 +1,23 @@
 //! Keeps the history within its limits.
 //!
 //! There are two limits: one for the whole history, and by default a lower one for its old revisions
-//! (`history/retention.rs`). While either is exceeded, the [`Group`] that uses the most of it loses its oldest
-//! changeset. If older changesets of other groups precede that one in the log, they move to the archive. Watches read
-//! only the log, so a group of large values first loses only those values, which leaves the log intact.
+//! (`history/retention.rs`). While either is exceeded, the folder that uses the most of it is the [`Victim`], and loses
+//! its oldest changeset. If older changesets of other folders precede that one in the log, they move to the archive.
+//! Watches read only the log, so a folder of large values first loses only those values, which leaves the log intact.
 //!
 //! The rules and constants of eviction are part of the state machine. Nodes that disagreed about them would diverge.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use lograft_types::{Revision, mark};
 
 use super::History;
 use super::changeset::{Changeset, Size};
-use super::deque::Deque;
-use super::group::Group;
+use super::place::Place;
 use super::retention::DataSize;
-use super::usage::Usage;
+use super::usage::{Usage, Victim};
 use crate::line::change::ChangeLine;
+use crate::map::ordered_map::OrderedMap;
 use crate::map::stored_value::StoredValue;
 use crate::store::capacity::deletion_bytes;
 
@@ -32,19 +31,36 @@ pub(super) struct Accounts {
     all: Usage,
     /// The usage of the old revisions.
     old: Usage,
-    /// The revisions in the log that retain values, oldest first.
-    with_values: BTreeMap<Group, Deque<Revision>>,
+    /// By [`Search`] and victim: the revision up to which there is nothing to find. It only saves time.
+    searched: OrderedMap<Revision>,
 }
 
-impl Accounts {
-    /// Notes that the oldest revision with values of a group has lost them, or has left the log.
-    fn pop_values(&mut self, group: Group, revision: Revision) {
-        let oldest = self.with_values.get_mut(&group).and_then(Deque::pop_front);
-        assert_eq!(oldest, Some(revision), "a group must lose its values in order");
-    }
+/// Far more than there can be victims at a time.
+const MAX_SEARCHES: usize = 8192;
+
+/// Where to look for a victim's oldest changeset.
+#[derive(Clone, Copy)]
+enum Search {
+    Archive,
+    /// Among those in the log that retain values.
+    Values,
 }
 
 impl History {
+    /// Divides the limits among folders from now on.
+    pub(crate) fn count_by_folder(&mut self) {
+        let mut all = Usage::by_folder();
+        let mut old = Usage::by_folder();
+        for (revision, changeset) in self.all_after(Revision::new(0)) {
+            let size = changeset.size();
+            all.add(changeset.place(), size);
+            if revision <= self.settings.retention.old {
+                old.add(changeset.place(), size);
+            }
+        }
+        self.accounts = Arc::new(Accounts { all, old, searched: OrderedMap::default() });
+    }
+
     /// Returns the estimated memory use, in bytes.
     pub(crate) fn size_bytes(&self) -> u64 {
         self.accounts.all.total_bytes()
@@ -77,26 +93,13 @@ impl History {
         self.settings.time_ms = self.settings.time_ms.max(time_ms);
     }
 
-    /// Charges a changeset that joins the log or, from a snapshot, the archive. Returns its group.
-    pub(super) fn charge(&mut self, revision: Revision, changeset: &Changeset) -> Group {
-        let group = changeset.group();
+    /// Charges a changeset that joins the log or, from a snapshot, the archive.
+    pub(super) fn charge(&mut self, revision: Revision, changeset: &Changeset) {
         let size = changeset.size();
         let accounts = Arc::make_mut(&mut self.accounts);
-        accounts.all.add(group, size);
+        accounts.all.add(changeset.place(), size);
         if revision <= self.settings.retention.old {
-            accounts.old.add(group, size);
-        }
-        if revision > self.settings.archived && size.value_bytes > 0 {
-            accounts.with_values.entry(group).or_default().push_back(revision);
-        }
-        group
-    }
-
-    fn refund(&mut self, group: Group, revision: Revision, size: Size) {
-        let accounts = Arc::make_mut(&mut self.accounts);
-        accounts.all.subtract(group, size);
-        if revision <= self.settings.retention.old {
-            accounts.old.subtract(group, size);
+            accounts.old.add(changeset.place(), size);
         }
     }
 
@@ -106,12 +109,11 @@ impl History {
         pairs: impl Iterator<Item = (&'a [u8], &'a StoredValue)>,
         data: DataSize,
     ) -> bool {
-        let mut group = None;
+        let mut place: Option<Place<'_>> = None;
         let mut size = Size::for_longest_user();
         let mut rest = data;
         for (key, stored) in pairs {
-            let own = Group::for_key(key);
-            group = Some(if group.is_none_or(|group| group == own) { own } else { Group::MIXED });
+            place = Some(place.map_or(Place::of(key), |place| place.and(key)));
             size.add_record(key, Some(stored));
             rest.keys -= 1;
             rest.line_bytes -= stored.line_bytes(key);
@@ -122,13 +124,13 @@ impl History {
                 .saturating_sub(deletion_bytes(key) / 2);
         }
         rest.ceiling_bytes = rest.ceiling_bytes.min(data.max_ceiling_bytes);
-        group.is_none_or(|group| self.accounts.all.can_retain(group, size, self.limit_bytes(data, rest)))
+        place.is_none_or(|place| self.accounts.all.can_retain(place, size, self.limit_bytes(data, rest)))
     }
 
     /// Whether a revision that replaced keys with this prefix and usage now would keep their values.
     pub(crate) fn can_retain_usage(&self, prefix: &[u8], replaced: crate::Usage, data: DataSize) -> bool {
         self.accounts.all.can_retain(
-            Group::for_key(prefix),
+            Place::of(prefix),
             Size::for_usage(replaced),
             self.limit_bytes(data, data),
         )
@@ -145,10 +147,9 @@ impl History {
         mut max_work: usize,
     ) -> usize {
         if let Some(mut changeset) = changeset {
-            let group = changeset.group();
             let size = changeset.size();
             // Otherwise it would evict others, only to be evicted next.
-            if !self.accounts.all.can_retain(group, size, self.limit_bytes(before, now)) {
+            if !self.accounts.all.can_retain(changeset.place(), size, self.limit_bytes(before, now)) {
                 changeset.drop_values();
             }
             max_work = max_work.saturating_add((size.total_bytes() / BYTES_PER_VISIT) as usize);
@@ -178,7 +179,7 @@ impl History {
             let mut old = self.settings.retention.old;
             let mut usage = self.accounts.old.clone();
             for (revision, changeset) in self.all_after(old).take_while(|(revision, _)| *revision <= last) {
-                usage.add(changeset.group(), changeset.size());
+                usage.add(changeset.place(), changeset.size());
                 old = revision;
                 work += changeset.records().len();
                 if work >= max_work {
@@ -211,26 +212,55 @@ impl History {
         while work < max_work
             && let Some((usage, last)) = self.exceeded(data)
         {
-            let first = self.log.get(0).map_or(Group::MIXED, Changeset::group);
-            let largest = usage.largest(first);
-            let drops_values = first != largest && usage.is_mostly_values(largest);
-            work += if let Some((revision, changeset)) = self.archive.pop(largest) {
+            let first = self.log.get(0).map(Changeset::place);
+            let (victim, size) = usage.victim(first);
+            let is_first = first.is_some_and(|first| victim.has(first));
+            work += if !self.archive.is_empty()
+                && let Some(revision) = self.oldest_of(&victim, Search::Archive)
+            {
                 mark!(HistoryArchiveEvicted);
-                self.discard(largest, revision, &changeset)
-            } else if drops_values && let Some(revision) = self.first_with_values(largest, last) {
+                let changeset = self.archive.remove(revision);
+                self.discard(revision, &changeset)
+            } else if is_first {
+                self.evict_first()
+            } else if size.is_mostly_values()
+                && let Some(revision) = self.oldest_of(&victim, Search::Values).filter(|found| *found <= last)
+            {
                 self.drop_values(revision)
-            } else if first == largest {
-                self.evict_first(first)
             } else {
-                self.archive_first(first)
+                self.archive_first()
             };
         }
         work
     }
 
-    /// Returns a group's oldest revision in the log that retains values, unless it is after `last`.
-    fn first_with_values(&self, group: Group, last: Revision) -> Option<Revision> {
-        self.accounts.with_values.get(&group)?.get(0).copied().filter(|revision| *revision <= last)
+    /// Continues the last such search. Changesets join only at the end, and never regain their values.
+    fn oldest_of(&mut self, victim: &Victim, search: Search) -> Option<Revision> {
+        let mut id = victim.id();
+        id.push(search as u8);
+        let searched = self.accounts.searched.get(&id).copied().unwrap_or_default();
+        let mut passed = searched;
+        let mut is_wanted = |(revision, changeset): &(Revision, &Changeset)| {
+            let is_wanted = victim.has(changeset.place())
+                && (matches!(search, Search::Archive) || changeset.size().value_bytes > 0);
+            if !is_wanted {
+                passed = *revision;
+            }
+            is_wanted
+        };
+        let found = match search {
+            Search::Archive => self.archive.after(searched).find(&mut is_wanted),
+            Search::Values => self.after(searched).find(&mut is_wanted),
+        };
+        let found = found.map(|(revision, _)| revision);
+        if passed > searched {
+            let all = &mut Arc::make_mut(&mut self.accounts).searched;
+            if all.len() >= MAX_SEARCHES {
+                *all = OrderedMap::default();
+            }
+            all.insert(&id, passed);
+        }
+        found
     }
 
     /// See [`Store::excess_history`](crate::Store::excess_history).
@@ -258,12 +288,10 @@ impl History {
     pub(crate) fn evict(&mut self, through: Revision) -> usize {
         let mut work = 0;
         while let Some((revision, changeset)) = self.archive.pop_through(through) {
-            work += self.discard(changeset.group(), revision, &changeset);
+            work += self.discard(revision, &changeset);
         }
-        while self.floor < through
-            && let Some(group) = self.log.get(0).map(Changeset::group)
-        {
-            work += self.evict_first(group);
+        while self.floor < through && self.log.len() > 0 {
+            work += self.evict_first();
         }
         work
     }
@@ -278,15 +306,13 @@ impl History {
         work + self.drop_values(revision)
     }
 
-    /// Drops the values of a revision, which must be the oldest of its group that has any. Returns the number of
-    /// records visited.
+    /// Drops the values of a revision. Returns the number of records visited.
     fn drop_values(&mut self, revision: Revision) -> usize {
         let changeset = self.position(revision).and_then(|position| self.log.get_mut(position));
         let Some(changeset) = changeset.filter(|changeset| changeset.size().value_bytes > 0) else {
             return 0;
         };
         mark!(HistoryValuesDropped);
-        let group = changeset.group();
         let values = Size { record_bytes: 0, ..changeset.size() };
         for record in changeset.records() {
             let (hash, line_bytes) = ChangeLine::value_share(revision, record);
@@ -299,41 +325,47 @@ impl History {
             records.iter().map(|record| ChangeLine::value_share(revision, record).1).sum::<u64>();
         let work = records.len();
         self.last_dropped = self.last_dropped.max(revision);
-        Arc::make_mut(&mut self.accounts).pop_values(group, revision);
-        self.refund(group, revision, values);
+        let is_old = revision <= self.settings.retention.old;
+        Arc::make_mut(&mut self.accounts).refund(changeset.place(), values, is_old);
         work
     }
 
-    /// Moves the first changeset of the log, which belongs to `group`, to the archive. Returns the number of its
-    /// records.
-    fn archive_first(&mut self, group: Group) -> usize {
-        let (revision, changeset) = self.take_first(group);
+    /// Moves the first changeset of the log to the archive. Returns the number of its records.
+    fn archive_first(&mut self) -> usize {
+        let (revision, changeset) = self.take_first();
         let work = changeset.records().len();
         self.settings.archived = revision;
-        self.archive.push(group, revision, changeset);
+        self.archive.insert(revision, changeset);
         work
     }
 
-    /// Evicts the first changeset of the log, which belongs to `group`. Returns the number of its records.
-    fn evict_first(&mut self, group: Group) -> usize {
-        let (revision, changeset) = self.take_first(group);
-        self.discard(group, revision, &changeset)
+    /// Evicts the first changeset of the log. Returns the number of its records.
+    fn evict_first(&mut self) -> usize {
+        let (revision, changeset) = self.take_first();
+        self.discard(revision, &changeset)
     }
 
-    fn take_first(&mut self, group: Group) -> (Revision, Changeset) {
+    fn take_first(&mut self) -> (Revision, Changeset) {
         mark!(HistoryEvicted);
         let (revision, changeset) = self.pop_oldest().expect("the log should have a changeset to evict");
         self.settings.floor_time_ms = changeset.author.time_ms;
-        if changeset.records().iter().any(|record| record.value().is_some()) {
-            Arc::make_mut(&mut self.accounts).pop_values(group, revision);
-        }
         (revision, changeset)
     }
 
     /// Removes a changeset that has left the log or the archive from all totals. Returns the number of its records.
-    fn discard(&mut self, group: Group, revision: Revision, changeset: &Changeset) -> usize {
-        self.refund(group, revision, changeset.size());
+    fn discard(&mut self, revision: Revision, changeset: &Changeset) -> usize {
+        let is_old = revision <= self.settings.retention.old;
+        Arc::make_mut(&mut self.accounts).refund(changeset.place(), changeset.size(), is_old);
         self.uncount(revision, changeset);
         changeset.records().len()
+    }
+}
+
+impl Accounts {
+    fn refund(&mut self, place: Place<'_>, size: Size, is_old: bool) {
+        self.all.subtract(place, size);
+        if is_old {
+            self.old.subtract(place, size);
+        }
     }
 }

@@ -1,86 +1,122 @@
-//! The memory that each group of keys uses in the history.
+//! Who uses the memory of the history, and whose turn it is to lose some.
+
+mod folders;
+mod groups;
 
 use super::changeset::Size;
-use super::group::{GROUPS, Group};
+use super::place::Place;
+use crate::map::key::Key;
+use folders::Folders;
+use groups::Groups;
 
-/// A group consists mostly of values if they take more than this many times as much memory as its records.
+/// Changesets consist mostly of values if those take more than this many times as much memory as their records.
 const VALUES_PER_RECORDS: u64 = 3;
 
-/// The memory charged for a set of changesets, in total and by group.
+/// The memory charged for a set of changesets.
 #[derive(Clone, Debug)]
-pub(super) struct Usage {
-    total_bytes: u64,
-    groups: [GroupUsage; GROUPS],
+pub(super) enum Usage {
+    /// The rules up to feature level 5.
+    Groups(Box<Groups>),
+    Folders(Folders),
 }
 
-#[derive(Clone, Copy, Debug, Default)]
-struct GroupUsage {
-    /// The records of who has changed which key.
-    record_bytes: u64,
-    /// The old values, which can be dropped while their records stay.
-    value_bytes: u64,
+/// The changesets of which the oldest is evicted next.
+#[derive(Clone, Debug)]
+pub(super) enum Victim {
+    Group(usize),
+    /// Those in a folder at a level from 1, or all of them at level 0.
+    Folder {
+        name: Key,
+        level: usize,
+        has_subfolders: bool,
+    },
 }
 
-impl GroupUsage {
-    const fn total_bytes(self) -> u64 {
-        self.record_bytes + self.value_bytes
+impl Victim {
+    pub(super) fn has(&self, place: Place<'_>) -> bool {
+        match self {
+            Self::Group(group) => place.group() == *group,
+            Self::Folder { name, level, has_subfolders } => {
+                let mut folders = place.folders();
+                (*level == 0 || folders.nth(level - 1) == Some(name))
+                    && (*has_subfolders || folders.next().is_none())
+            }
+        }
+    }
+
+    /// Returns bytes that differ from those of any other victim.
+    pub(super) fn id(&self) -> Vec<u8> {
+        match self {
+            Self::Group(group) => vec![*group as u8],
+            Self::Folder { name, level, has_subfolders } => {
+                [&[*level as u8, u8::from(*has_subfolders)], &**name].concat()
+            }
+        }
+    }
+}
+
+impl Size {
+    /// Whether dropping values alone frees most of the memory.
+    pub(super) const fn is_mostly_values(self) -> bool {
+        self.value_bytes > VALUES_PER_RECORDS * self.record_bytes
+    }
+
+    /// What a victim with `older` changesets must keep for this new one to keep its values. While it consists mostly
+    /// of values, it loses those before any older record.
+    fn kept_bytes(self, older: Self) -> u64 {
+        self.total_bytes() + older.record_bytes.min(self.value_bytes / VALUES_PER_RECORDS)
     }
 }
 
 impl Default for Usage {
     fn default() -> Self {
-        Self { total_bytes: 0, groups: [GroupUsage::default(); GROUPS] }
+        Self::Groups(Box::default())
     }
 }
 
 impl Usage {
+    pub(super) fn by_folder() -> Self {
+        Self::Folders(Folders::default())
+    }
+
     pub(super) const fn total_bytes(&self) -> u64 {
-        self.total_bytes
-    }
-
-    pub(super) const fn add(&mut self, Group(group): Group, size: Size) {
-        self.total_bytes += size.total_bytes();
-        self.groups[group].record_bytes += size.record_bytes;
-        self.groups[group].value_bytes += size.value_bytes;
-    }
-
-    pub(super) const fn subtract(&mut self, Group(group): Group, size: Size) {
-        self.total_bytes -= size.total_bytes();
-        self.groups[group].record_bytes -= size.record_bytes;
-        self.groups[group].value_bytes -= size.value_bytes;
-    }
-
-    /// Returns the group that uses the most. `likely` wins if it has more than half, which saves the search.
-    pub(super) fn largest(&self, likely: Group) -> Group {
-        if self.groups[likely.0].total_bytes() > self.total_bytes / 2 {
-            return likely;
+        match self {
+            Self::Groups(groups) => groups.total_bytes,
+            Self::Folders(folders) => folders.total_bytes(),
         }
-        let largest = (0..GROUPS).max_by_key(|group| self.groups[*group].total_bytes());
-        Group(largest.expect("there should be a group"))
     }
 
-    /// Whether dropping values alone frees most of a group's memory.
-    pub(super) const fn is_mostly_values(&self, Group(group): Group) -> bool {
-        let GroupUsage { record_bytes, value_bytes } = self.groups[group];
-        value_bytes > VALUES_PER_RECORDS * record_bytes
+    pub(super) fn add(&mut self, place: Place<'_>, size: Size) {
+        self.change(place, |old| old + size);
+    }
+
+    pub(super) fn subtract(&mut self, place: Place<'_>, size: Size) {
+        self.change(place, |old| old - size);
+    }
+
+    fn change(&mut self, place: Place<'_>, change: impl Fn(Size) -> Size) {
+        match self {
+            Self::Groups(groups) => groups.change(place, change),
+            Self::Folders(folders) => folders.change(place, change),
+        }
+    }
+
+    /// Returns the victim and its size. It is found sooner if it has the `likely` place.
+    pub(super) fn victim(&self, likely: Option<Place<'_>>) -> (Victim, Size) {
+        match self {
+            Self::Groups(groups) => groups.victim(likely),
+            Self::Folders(folders) => folders.victim(likely),
+        }
     }
 
     /// Whether a new changeset of this `size` would keep its values.
     ///
-    /// Eviction always takes from the largest group. So it reaches the new values only once their group has lost its
-    /// older changesets, and no other group is larger. They are safe if the history meets its limit by then.
-    pub(super) fn can_retain(&self, Group(group): Group, size: Size, limit_bytes: u64) -> bool {
-        // While the group consists mostly of values, it loses those before any older record.
-        let older_record_bytes = self.groups[group].record_bytes.min(size.value_bytes / VALUES_PER_RECORDS);
-        let own_bytes = size.total_bytes() + older_record_bytes;
-
-        // The usual case: the limit is met even if every group is as large as this one.
-        if own_bytes * GROUPS as u64 <= limit_bytes {
-            return true;
+    /// Eviction always takes from the largest. So it reaches the new values only once their place has lost its older
+    /// changesets, and no other is larger. They are safe if the history meets its limit by then.
+    pub(super) fn can_retain(&self, place: Place<'_>, size: Size, limit_bytes: u64) -> bool {
+        match self {
+            Self::Groups(groups) => groups.can_retain(place, size, limit_bytes),
+            Self::Folders(folders) => folders.can_retain(place, size, limit_bytes),
         }
-
-        let others = (0..GROUPS).filter(|other| *other != group);
-        let other_bytes: u64 = others.map(|other| self.groups[other].total_bytes().min(own_bytes)).sum();
-        own_bytes + other_bytes <= limit_bytes
     }
 }

@@ -7,10 +7,11 @@
 //! {"change":3,"op":1,"delete":true,"cause":"deleted","key":"b","size":90000,"create_revision":2,…}
 //! ```
 //!
-//! A change's line describes the state that the change replaced. Only the first change of a revision has the time and
-//! the user; the others have their position.
+//! A change's line describes the state that the change replaced. Only the first change of a revision has the time, the
+//! user and the message; the others have their position.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
 use lograft_types::{LeaseId, LogIndex, Revision, is_default};
 use serde::{Deserialize, Serialize};
@@ -96,6 +97,8 @@ pub(crate) struct ChangeLine<'a> {
     pub(crate) op: u32,
     /// Present if `op` is 0.
     pub(crate) author: Option<Cow<'a, Author>>,
+    /// Absent unless `op` is 0.
+    pub(crate) message: Option<Arc<str>>,
     pub(crate) record: Cow<'a, Record>,
 }
 
@@ -115,12 +118,19 @@ impl<'a> ChangeLine<'a> {
             revision,
             op,
             author: (op == 0).then_some(Cow::Borrowed(&changeset.author)),
+            message: changeset.message().filter(|_| op == 0).cloned(),
             record: Cow::Borrowed(record),
         })
     }
 
     fn user(&self) -> Option<&str> {
         self.author.as_ref()?.user.as_deref()
+    }
+
+    /// Returns the fields for the user and the message.
+    fn texts(&self) -> impl Iterator<Item = Field<'_>> {
+        let named = [("user", self.user()), ("message", self.message.as_deref())];
+        named.into_iter().filter_map(|(name, text)| Some(Field::new(name, text?.as_bytes())))
     }
 
     /// Returns the line's hash; see [`crate::store::state_hash`].
@@ -147,7 +157,11 @@ impl<'a> ChangeLine<'a> {
             bytes[16..32].copy_from_slice(&XxHash3_128::oneshot(user.as_bytes()).to_le_bytes());
         }
         bytes[32..].copy_from_slice(numbers.map(u64::to_le_bytes).as_flattened());
-        XxHash3_128::oneshot(&bytes).wrapping_add(value_hash(self.revision, before))
+        let message_hash =
+            |message: &Arc<str>| XxHash3_128::oneshot_with_seed(self.revision.get(), message.as_bytes());
+        XxHash3_128::oneshot(&bytes)
+            .wrapping_add(value_hash(self.revision, before))
+            .wrapping_add(self.message.as_ref().map_or(0, message_hash))
     }
 
     /// Returns the parts of a line's hash and length that change when its value is dropped.
@@ -162,12 +176,12 @@ impl<'a> ChangeLine<'a> {
             Some(author) => named(",\"time_ms\":", author.time_ms),
             None => named(",\"op\":", self.op.into()),
         };
-        let user = self.user().map_or(0, |user| 1 + Field::new("user", user.as_bytes()).encoded_len());
+        let texts: usize = self.texts().map(|field| 1 + field.encoded_len()).sum();
         let delete =
             if self.record.is_delete { DELETE.len() + cause_field(self.record.cause).len() } else { 0 };
         named("{\"change\":", self.revision.get())
             + position
-            + (user + delete) as u64
+            + (texts + delete) as u64
             + state_bytes(&self.record)
     }
 
@@ -178,9 +192,9 @@ impl<'a> ChangeLine<'a> {
             Some(author) => append_json(",\"time_ms\":", author.time_ms, out),
             None => append_json(",\"op\":", self.op, out),
         }
-        if let Some(user) = self.user() {
+        for field in self.texts() {
             out.push(b',');
-            Field::new("user", user.as_bytes()).append_to(out);
+            field.append_to(out);
         }
         let Record { key, is_delete, cause, before } = &*self.record;
         if *is_delete {

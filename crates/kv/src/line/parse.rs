@@ -173,6 +173,7 @@ fn parse_other(lines: &[u8], number: u64) -> Result<ParsedLine, LineError> {
             parse_json(line).map(ClusterState::refreshed).map(Line::Cluster)
         }
         Some("access") => parse_json(line).map(|AccessLine { access }| Line::Access(access)),
+        Some("schema_of") => parse_json(line).map(Line::Schema),
         Some("forgotten") => {
             parse_json(line).map(|CompactedThroughLine { through }| Line::CompactedThrough(through))
         }

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use lograft_types::Revision;
@@ -26,6 +27,8 @@ pub(super) fn take_change(rest: &mut &[u8]) -> Option<ChangeLine<'static>> {
         Some(()) => (u32::try_from(take_number(rest)?).ok().filter(|op| *op > 0)?, None),
         None => (0, Some(Cow::Owned(take_author(rest)?))),
     };
+    let message =
+        if op == 0 && rest.starts_with(b",\"message") { Some(take_name(rest, "message")?) } else { None };
     let is_delete = skip(rest, DELETE).is_some();
     let cause = if is_delete { take_cause(rest) } else { None };
     let state_start = rest.len();
@@ -49,14 +52,15 @@ pub(super) fn take_change(rest: &mut &[u8]) -> Option<ChangeLine<'static>> {
         revision,
         op,
         author,
+        message,
         record: Cow::Owned(Record { key, is_delete, cause, before }),
     })
 }
 
 /// Describes a line that [`take_change`] rejected.
 pub(super) fn change_error(line: &[u8]) -> Mismatch {
-    const FIELDS: &str = "change time_ms op user user64 delete cause key key64 absent_since size value value64 \
-                          create_revision mod_revision version lease";
+    const FIELDS: &str = "change time_ms op user user64 message message64 delete cause key key64 absent_since \
+                          size value value64 create_revision mod_revision version lease";
     let fields: BTreeMap<String, IgnoredAny> = serde_json::from_slice(line).unwrap_or_default();
     match fields.keys().find(|name| !FIELDS.split(' ').any(|known| known == *name)) {
         Some(name) => Mismatch::UnknownField(name.clone()),
@@ -77,8 +81,13 @@ fn take_author(rest: &mut &[u8]) -> Option<Author> {
     if !rest.starts_with(b",\"user") {
         return Some(Author { time_ms, user: None });
     }
-    let user = take_field(rest, "user").filter(|user| !user.is_empty())?;
-    Some(Author { time_ms, user: Some(str::from_utf8(&user).ok()?.into()) })
+    Some(Author { time_ms, user: Some(take_name(rest, "user")?) })
+}
+
+/// Consumes a comma and a field of text that is not empty.
+fn take_name(rest: &mut &[u8], name: &'static str) -> Option<Arc<str>> {
+    let text = take_field(rest, name).filter(|text| !text.is_empty())?;
+    Some(str::from_utf8(&text).ok()?.into())
 }
 
 /// Consumes a comma and a field of bytes.

@@ -17,6 +17,7 @@ use super::plan::Plan;
 use super::quota::Growth;
 use super::work::HASHED_BYTES;
 use crate::access::owner_id;
+use crate::command::annotation::Annotation;
 use crate::command::effect::{Effect, KeyValue, OpEffect, Outcome, Page, Refusal, TxnEffect, VersionedValue};
 use crate::command::json::{Parts, plain_key_of_set};
 use crate::command::selection::KeyRange;
@@ -166,8 +167,47 @@ impl Store {
         self.apply(index, &command.encode()).expect("an encoded command should be decodable")
     }
 
-    /// Executes a command, unless it would exceed a quota of its user.
+    /// Executes a command, unless it lacks a check or would exceed a quota of its user.
     fn execute(&mut self, index: LogIndex, user: Option<&str>, command: Command) -> Outcome {
+        if let Some(refusal) = self.check_refusal(user, &command) {
+            return Outcome { revision: self.revision, effect: Effect::Refused(refusal) };
+        }
+        if let Command::Annotated(annotation, command) = command {
+            return self.execute_annotated(index, user, *annotation, *command);
+        }
+        self.execute_bare(index, user, "", command)
+    }
+
+    pub(super) fn execute_annotated(
+        &mut self,
+        index: LogIndex,
+        user: Option<&str>,
+        annotation: Annotation,
+        command: Command,
+    ) -> Outcome {
+        let schemas = match annotation.schema.map(|schema| self.schemas.changed(&schema)).transpose() {
+            Ok(schemas) => schemas,
+            Err(refusal) => return Outcome { revision: self.revision, effect: Effect::Refused(refusal) },
+        };
+        let mut outcome = self.execute_bare(index, user, &annotation.message, command);
+        if let Effect::Txn(effect) = &mut outcome.effect {
+            if let Some(schemas) = schemas.filter(|_| effect.succeeded) {
+                self.schemas = schemas;
+            }
+            if annotation.is_brief {
+                effect.effects = Vec::new();
+            }
+        }
+        outcome
+    }
+
+    fn execute_bare(
+        &mut self,
+        index: LogIndex,
+        user: Option<&str>,
+        message: &str,
+        command: Command,
+    ) -> Outcome {
         let next = self.revision.next();
         let before = self.data_size();
         self.deletions_bytes = Some(self.capacity().deletions_bytes(self.memory(), self.feature_level()));
@@ -262,12 +302,12 @@ impl Store {
                     Err(refusal) => Effect::Refused(refusal),
                 }
             }
-            Command::Authenticated(..) | Command::Idempotent(..) => {
-                unreachable!("an Authenticated or Idempotent command was not unwrapped before execution")
+            Command::Authenticated(..) | Command::Idempotent(..) | Command::Annotated(..) => {
+                unreachable!("a command was not unwrapped before execution")
             }
         };
         self.leases.end_vacated();
-        self.record_changes(user, before, max_trimmed);
+        self.record_changes(user, message, before, max_trimmed);
         Outcome { revision: self.revision, effect }
     }
 
@@ -284,6 +324,9 @@ impl Store {
         self.cluster.upgrade(feature_level);
         if begins(Feature::LargerCapacity) {
             self.divide_capacity();
+        }
+        if begins(Feature::HistoryByFolder) {
+            self.history.count_by_folder();
         }
         if begins(Feature::RootTokenOnce) {
             self.auth = self.auth.with_root_tokens_recorded();
@@ -304,6 +347,7 @@ impl Store {
     pub(super) fn record_changes(
         &mut self,
         user: Option<&str>,
+        message: &str,
         before: DataSize,
         (max_records, max_tombstones): (usize, usize),
     ) {
@@ -316,7 +360,9 @@ impl Store {
             self.tombstones.compact(self.revision);
             return;
         }
-        let changeset = (changed > 0).then(|| Changeset::new(self.history.author(user), &mut self.changes));
+        let message = (!message.is_empty()).then(|| message.into());
+        let changeset =
+            (changed > 0).then(|| Changeset::new(self.history.author(user), message, &mut self.changes));
         let evicted = self.history.record(changeset, (before, self.data_size()), max_records)
             + self.tombstones.trim(self.history.floor(), changed + max_tombstones);
         self.touched_keys = self.touched_keys.max(changed).max(evicted);
@@ -377,10 +423,11 @@ impl Store {
             return refused(Refusal::TooOld { expired_through });
         }
         let outcome = self.execute(index, user, command);
-        if let Effect::Refused(Refusal::Forbidden | Refusal::OverQuota { .. } | Refusal::MemoryFull { .. }) =
-            outcome.effect
+        if let Effect::Refused(
+            Refusal::Forbidden | Refusal::OverQuota { .. } | Refusal::MemoryFull { .. } | Refusal::Unchecked,
+        ) = outcome.effect
         {
-            // Not recorded: a retry may succeed once the permission is granted or there is space.
+            // Not recorded: a retry may succeed once the permission is granted, there is space, or it is checked.
             return outcome;
         }
         let revision = outcome.revision;

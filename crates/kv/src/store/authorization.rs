@@ -14,6 +14,7 @@ use crate::command::selection::KeyRange;
 use crate::command::txn::{CompareTarget, Op, Operand, Txn};
 use crate::command::{Command, UserRef};
 use crate::leases::types::Lease;
+use crate::schemas::Schema;
 
 impl Store {
     /// Returns the roles and users if auth is enabled.
@@ -142,9 +143,9 @@ impl Access {
     /// empty range needs no other permission, so any user could otherwise fill the log. Not checked when entries are
     /// applied.
     pub fn missing_any_write(&self, user: &str, command: &Command) -> Option<Privilege> {
-        let command = if let Command::Idempotent(_, command) = command { command } else { command };
         let writes = || self.grants(user).writable.has_ranges();
-        (matches!(command, Command::Txn(_)) && !writes()).then(|| Privilege::Write(KeyRange::default()))
+        (matches!(command.inner(), Command::Txn(_)) && !writes())
+            .then(|| Privilege::Write(KeyRange::default()))
     }
 
     /// Whether the user exists and still has the token or password with which they authenticated.
@@ -184,6 +185,14 @@ impl Access {
                 self.missing_privilege(user, Privilege::Operate)
             }
             Command::Idempotent(_, command) => self.missing_for_command(user, command),
+            Command::Annotated(annotation, command) => {
+                let ranges = annotation.schema.iter().flat_map(Schema::ranges);
+                let mut needed =
+                    ranges.flat_map(|range| [Privilege::Write(range.clone()), Privilege::Read(range)]);
+                needed
+                    .find_map(|privilege| self.missing_privilege(user, privilege))
+                    .or_else(|| self.missing_for_command(user, command))
+            }
             // Only the leader proposes these commands, and without a user.
             Command::Noop
             | Command::CompactTombstones { .. }

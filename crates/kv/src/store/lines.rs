@@ -14,8 +14,8 @@
 //! {"key64":"/wA=","value":"","create_revision":4,"mod_revision":4,"version":1,"lease":7}
 //! ```
 //!
-//! - The feature level comes first unless it is 1, then the auth state, tombstones, the lease clock unless it is 0,
-//!   then leases, request records, the history
+//! - The feature level comes first unless it is 1, then the auth state, schemas, tombstones, the lease clock unless
+//!   it is 0, then leases, request records, the history
 //!   (`line/change.rs`) and keys, each strictly ascending. The `forgotten` line holds the tombstone compaction
 //!   revision, unless that is 0. `forgotten_requests` holds the revision up to which request records have expired. A
 //!   key's `lease` and a lease's `owner` are omitted if there is none.
@@ -34,6 +34,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use lograft_types::level::Feature;
 use lograft_types::{LeaseId, LogIndex, Revision};
 
 use super::rebuild::Rebuild;
@@ -103,11 +104,12 @@ impl StoreLines {
 
     /// Returns the lines not yet produced.
     fn rest(&self) -> impl Iterator<Item = BorrowedLine<'_>> {
-        let Store { map, history, tombstones, leases, requests, auth, cluster, .. } = &self.store;
+        let Store { map, history, tombstones, leases, requests, auth, schemas, cluster, .. } = &self.store;
         let last = self.last.as_ref();
         // The resume point for each line type; `None`: that type is finished.
         let (tombstone, lease, request, pair) = match last {
-            None | Some(SortKey::Cluster | SortKey::Access | SortKey::CompactedThrough) => {
+            None
+            | Some(SortKey::Cluster | SortKey::Access | SortKey::Schema(_) | SortKey::CompactedThrough) => {
                 (Some(Bound::Unbounded), Some(LeaseId::NONE), Some(LogIndex::ZERO), Bound::Unbounded)
             }
             Some(SortKey::Tombstone(key)) => {
@@ -125,6 +127,7 @@ impl StoreLines {
         let records = request.into_iter().flat_map(|after| requests.after(after));
         [Line::Cluster(cluster.clone()), Line::Access(Arc::clone(auth.access()))]
             .into_iter()
+            .chain(schemas.iter().cloned().map(Line::Schema))
             .chain([Line::CompactedThrough(tombstones.compacted_through())])
             .chain(deleted.map(|(key, revision)| Line::Tombstone(key, revision)))
             .chain([Line::LeaseClock(leases.clock_ms())])
@@ -336,6 +339,7 @@ pub struct StoreCheck {
     usage: Usage,
     /// The revision whose change lines are being read, with its author and its records so far.
     open: Option<(Revision, Author, Vec<Record>)>,
+    open_message: Option<Arc<str>>,
     /// The length of the values that the `open` revision has replaced.
     open_bytes: u64,
     /// The revision of the last change line.
@@ -399,7 +403,11 @@ impl StoreCheck {
             Line::Cluster(cluster) => {
                 store.cluster = cluster;
                 store.divide_capacity();
+                if store.is_enabled(Feature::HistoryByFolder) {
+                    store.history.count_by_folder();
+                }
             }
+            Line::Schema(schema) => store.schemas.insert(schema),
             Line::Access(access) => store.auth = AuthState::new(Arc::unwrap_or_clone(access)),
             Line::CompactedThrough(compacted_through) => {
                 store.tombstones.set_compacted_through(compacted_through)
@@ -433,7 +441,7 @@ impl StoreCheck {
 
     fn add_change(&mut self, change: ChangeLine<'static>) -> Result<(), LineError> {
         self.change_totals.add(Totals { hash_sum: change.hash(), size_bytes: change.line_bytes() });
-        let ChangeLine { revision, op, author, record } = change;
+        let ChangeLine { revision, op, author, message, record } = change;
         if let Some(author) = author {
             let previous = Revision::new(revision.get() - 1);
             let settings = &self.store.history.settings;
@@ -447,6 +455,7 @@ impl StoreCheck {
             }
             self.close_changeset()?;
             self.open = Some((revision, author.into_owned(), Vec::new()));
+            self.open_message = message;
             self.last_change = Some(revision);
         }
         let open =
@@ -472,7 +481,7 @@ impl StoreCheck {
         let has_dropped = records.iter().any(|record| matches!(record.before, Before::Dropped(_)));
         let is_mixed = has_dropped && records.iter().any(|record| record.value().is_some());
         let count = records.len();
-        let changeset = Changeset::new(author, &mut records);
+        let changeset = Changeset::new(author, self.open_message.take(), &mut records);
         if is_mixed || changeset.records().len() != count {
             return Err(LineError::History { revision });
         }

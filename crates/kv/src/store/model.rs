@@ -304,7 +304,7 @@ impl Model {
                 }
                 Err(refusal) => Effect::Refused(refusal),
             },
-            Command::Authenticated(..) | Command::Idempotent(..) => {
+            Command::Authenticated(..) | Command::Idempotent(..) | Command::Annotated(..) => {
                 unreachable!("the caller should have unwrapped the user and request id")
             }
         };
@@ -390,6 +390,7 @@ impl Model {
             | Command::Upgrade { .. }
             | Command::Publish(_)
             | Command::Checkpoint(_)
+            | Command::Annotated(..)
             | Command::Idempotent(..)
             | Command::Authenticated(..) => false,
         };

@@ -7,6 +7,7 @@
 use std::borrow::Cow;
 use std::iter;
 use std::ops::Bound;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use itertools::Itertools;
@@ -30,6 +31,8 @@ pub struct PastChange {
     pub position: ChangePosition,
     /// Who made the change, and when.
     pub author: Author,
+    /// What the author has said about the revision.
+    pub message: Option<Arc<str>>,
     /// The key, with its state before and after the change.
     pub diff: KeyDiff,
     /// Why the key was deleted, if it was, and if that is recorded.
@@ -378,7 +381,14 @@ impl Store {
                 let key = record.key.clone();
                 let before = record.before.version();
                 let diff = KeyDiff { key, before, after: self.written_by(record, revision)? };
-                Ok(PastChange { position, author: changeset.author.clone(), diff, cause: record.cause })
+                let message = changeset.message().cloned();
+                Ok(PastChange {
+                    position,
+                    author: changeset.author.clone(),
+                    message,
+                    diff,
+                    cause: record.cause,
+                })
             });
             // What an archived change wrote is unknown if the key's next change is missing.
             changes.filter(move |change| change.is_ok() || revision > floor)

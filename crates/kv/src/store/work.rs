@@ -144,8 +144,11 @@ impl Store {
             Command::CompactTombstones { through } => {
                 change_work * self.tombstones.count_until(*through.min(&self.history.floor()), max_changes)
             }
-            // Assume that the command evicts the whole history.
-            Command::Compact { .. } | Command::EvictHistory { .. } | Command::LimitHistory { .. } => {
+            // Assume that the command evicts the whole history, or counts it again.
+            Command::Compact { .. }
+            | Command::EvictHistory { .. }
+            | Command::LimitHistory { .. }
+            | Command::Upgrade { .. } => {
                 let changesets =
                     self.history.all_after(Revision::new(0)).take(max_changes.min(MAX_COUNTED_REVISIONS));
                 change_work * changesets.map(|(_, changeset)| changeset.records().len()).sum::<usize>()
@@ -153,14 +156,13 @@ impl Store {
             Command::Access(_) => self.auth_change_work(),
             Command::Revoke { lease, .. } => change_work * self.leases.count_keys(*lease),
             Command::Txn(txn) => self.txn_work(txn, max_work, change_work),
-            Command::Authenticated(_, command) | Command::Idempotent(_, command) => {
-                self.command_work(command, max_work, change_work)
-            }
+            Command::Authenticated(_, command)
+            | Command::Idempotent(_, command)
+            | Command::Annotated(_, command) => self.command_work(command, max_work, change_work),
             Command::Noop
             | Command::Set { .. }
             | Command::Delete { .. }
             | Command::Bump { .. }
-            | Command::Upgrade { .. }
             | Command::Publish(_)
             | Command::Grant { .. }
             | Command::Checkpoint(_) => 0,

@@ -85,6 +85,7 @@ fn is_useful(store: &Store, command: &Command) -> bool {
         | Command::Publish(_)
         | Command::Grant { .. }
         | Command::Checkpoint(_)
+        | Command::Annotated(..)
         | Command::Idempotent(..)
         | Command::Authenticated(..) => false,
     }

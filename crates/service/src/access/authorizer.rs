@@ -35,6 +35,8 @@ pub(crate) enum Permission<'a> {
     /// The caller must be authenticated, as any user.
     Authenticated,
     Read(&'a KeyRange),
+    /// Like `Read` for each of the ranges.
+    ReadEach(&'a [KeyRange]),
     /// Like `Read` for one key. Its range is allocated only if auth is enabled.
     ReadKey(&'a Bytes),
     /// The permissions for all operations in both branches of the transaction.
@@ -96,6 +98,9 @@ impl Permission<'_> {
         let missing = match self {
             Self::Authenticated => None,
             Self::Read(range) => access.missing_privilege(user, Privilege::Read(range.clone())),
+            Self::ReadEach(ranges) => {
+                ranges.iter().find_map(|range| access.missing_privilege(user, Privilege::Read(range.clone())))
+            }
             Self::ReadKey(key) => access.missing_privilege(user, Privilege::Read(KeyRange::only(key))),
             Self::Txn(txn) => access.missing_for_txn(user, txn),
             Self::Write(command) => {

@@ -27,6 +27,9 @@ pub(crate) struct AuditEvent {
     /// denied request, this can be the HTTP method and path.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) target: Option<String>,
+    /// What the user has said about a write.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(super) message: String,
     /// The roles that a user was given, or has lost.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) roles: Vec<String>,
@@ -166,6 +169,7 @@ impl AuditEvent {
         self.user = user;
         self.change = "refused";
         self.target = line.map(str::to_owned);
+        self.message.clear();
         self.roles.clear();
         self.granted.clear();
         self.keys.truncate(MAX_REFUSED_KEYS);
@@ -196,6 +200,16 @@ impl AuditEvent {
                 return Some(Self::write(command, effect)?.by(|| Some(user_ref.user().to_owned())));
             }
             Command::Idempotent(_, command) => return Self::write(command, effect),
+            Command::Annotated(annotation, command) => {
+                let mut event = Self::write(command, effect);
+                let has_failed = matches!(effect, Some(Effect::Txn(effect)) if !effect.succeeded);
+                if let Some(schema) = annotation.schema.as_ref().filter(|_| !has_failed) {
+                    let event = event.get_or_insert_default();
+                    event.change = if schema.json.is_empty() { "schema delete" } else { "schema set" };
+                    event.target = Some(schema.prefix.clone());
+                }
+                return Some(Self { message: annotation.message.clone(), ..event? });
+            }
             Command::Set { key, .. } => {
                 change.keys.push(text(key));
                 "set"

@@ -36,6 +36,9 @@ use crate::{Error, Reply, RequestContext, Service};
 /// How many backups a node serves concurrently.
 pub const MAX_BACKUPS: usize = 2;
 
+/// A backup that its client has abandoned ends within this time, so a new one waits that long for its place.
+const ABANDONED_WITHIN: Duration = Duration::from_secs(2);
+
 /// The capacity of the queue of backup chunks for the client. The sending task holds one more chunk while the queue is
 /// full.
 const QUEUED_CHUNKS: usize = 2;
@@ -103,7 +106,9 @@ impl Service {
         // `Freshness::Confirmed` runs a read barrier, so the backup also includes every previously acknowledged write.
         let freshness = if options.serializable { Freshness::Local } else { Freshness::Confirmed };
         self.0.authorizer.authorize(context, Permission::Backup, freshness).await?;
-        let Ok(permit) = Arc::clone(&self.0.backups).try_acquire_owned() else {
+        let Ok(Ok(permit)) =
+            tokio::time::timeout(ABANDONED_WITHIN, Arc::clone(&self.0.backups).acquire_owned()).await
+        else {
             let message = format!(
                 "this node is already serving {MAX_BACKUPS} backups: use another node, or try again later"
             );

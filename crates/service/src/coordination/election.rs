@@ -327,8 +327,9 @@ impl Service {
         // With progress, the watch fails if this node loses contact with the cluster.
         let filter = EventFilter { sets, deletes: true, prev_kv: false };
         let options = WatchOptions { filter, progress: true, coalesce: false };
-        let watch =
-            async move { service.watch(&context, range, WatchStart::Revision(known.next()), options).await };
+        let watch = async move {
+            service.watch(&context, &[range], WatchStart::Revision(known.next()), options).await
+        };
         stream::once(watch).try_flatten().boxed()
     }
 }

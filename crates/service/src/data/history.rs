@@ -317,7 +317,8 @@ impl Service {
             };
             let selected =
                 store.changes(range, from, end).filter(|change| !change.as_ref().is_ok_and(is_omitted));
-            let (changes, more, size_bytes) = size.fill(selected, |change| &change.diff)?;
+            let (changes, more, size_bytes) =
+                size.fill(selected, |change| (&change.diff, change.message.as_deref().map_or(0, str::len)))?;
             let next = changes.last().filter(|_| more).map(|last| ChangesToken { from, end: last.position });
             let is_cut = !more && from.get() == 0 && !is_complete();
             let compacted_through = is_cut.then(|| store.history_status().floor);
@@ -346,7 +347,7 @@ impl Service {
         let read = move |store: &Store, range: &KeyRange| {
             let differing =
                 store.diff(range, from, to)?.filter(|diff| !diff.as_ref().is_ok_and(KeyDiff::is_unchanged));
-            let (diffs, more, size_bytes) = size.fill(differing, |diff| diff)?;
+            let (diffs, more, size_bytes) = size.fill(differing, |diff| (diff, 0))?;
             let is_complete = keys_only || !diffs.iter().any(KeyDiff::lacks_value);
             is_complete.then_some(DiffPage { diffs, more, from, to, size_bytes }).ok_or(Compacted)
         };
@@ -468,14 +469,16 @@ impl PageSize {
     fn fill<T>(
         self,
         items: impl Iterator<Item = Result<T, Compacted>>,
-        diff: impl Fn(&T) -> &KeyDiff,
+        parts: impl Fn(&T) -> (&KeyDiff, usize),
     ) -> Result<(Vec<T>, bool, usize), Compacted> {
         let mut page = Vec::new();
         let mut size_bytes = 0;
         for item in items {
             let item = item?;
+            let (diff, message_bytes) = parts(&item);
             let bytes = DIFF_OVERHEAD_BYTES
-                + if self.values { diff(&item).size_bytes() } else { diff(&item).key.len() };
+                + message_bytes
+                + if self.values { diff.size_bytes() } else { diff.key.len() };
             if page.len() == self.limit || !page.is_empty() && size_bytes + bytes > self.max_bytes {
                 return Ok((page, true, size_bytes));
             }

@@ -30,6 +30,8 @@ pub struct WriteOptions {
     pub request_id: Option<RequestId>,
     /// Return the previous value, which needs the permission to read it.
     pub prev_kv: bool,
+    /// Why the change is made, for the history.
+    pub message: String,
 }
 
 /// A request to delete a range.
@@ -45,6 +47,8 @@ pub struct DeleteRange {
     pub if_lease: Option<LeaseId>,
     /// The idempotency key: see [`WriteOptions::request_id`].
     pub request_id: Option<RequestId>,
+    /// Why the change is made, for the history.
+    pub message: String,
 }
 
 /// The result of a deletion.
@@ -155,12 +159,13 @@ impl Service {
         context: &RequestContext,
         request: DeleteRange,
     ) -> Result<Reply<RangeDeleted>, Error> {
-        let DeleteRange { range, limit, prev_kv, if_lease, request_id } = request;
+        let DeleteRange { range, limit, prev_kv, if_lease, request_id, message } = request;
+        let annotation = validate::message(message)?;
         let command = |range| {
             let mut txn =
                 Txn { if_lease, success: vec![Op::DeleteRange { range, prev_kv }], ..Txn::default() };
             validate::txn(&mut txn, self.limits())?;
-            with_request_id(Command::Txn(txn), request_id.clone())
+            with_request_id(Command::Txn(txn).annotated(annotation.clone()), request_id.clone())
         };
         let whole = command(range.clone())?;
         let end = match limit {
@@ -196,15 +201,30 @@ impl Service {
     pub async fn txn(
         &self,
         context: &RequestContext,
+        txn: Txn,
+        request_id: Option<RequestId>,
+        consistency: Consistency,
+    ) -> Result<Reply<TxnEffect>, Error> {
+        self.txn_with_message(context, txn, String::new(), request_id, consistency).await
+    }
+
+    /// Like [`Self::txn`], with a message for the history.
+    ///
+    /// # Errors
+    /// Fails like [`Self::txn`], or if the message is too long.
+    pub async fn txn_with_message(
+        &self,
+        context: &RequestContext,
         mut txn: Txn,
+        message: String,
         request_id: Option<RequestId>,
         consistency: Consistency,
     ) -> Result<Reply<TxnEffect>, Error> {
         let memory_bytes = validate::txn(&mut txn, self.limits())?;
         context.reservation.cover_body(memory_bytes)?;
         if txn.is_write() {
-            let Reply { header, value } =
-                self.write(context, with_request_id(Command::Txn(txn), request_id)?).await?;
+            let command = Command::Txn(txn).annotated(validate::message(message)?);
+            let Reply { header, value } = self.write(context, with_request_id(command, request_id)?).await?;
             return Ok(Reply { header, value: txn_effect(value)? });
         }
         request_id.as_ref().map_or(Ok(()), validate::request_id)?;
@@ -225,7 +245,7 @@ impl Service {
     /// Builds the command for a Set or a Delete: a plain command if possible, or else a transaction with one operation.
     fn single_key_command(&self, mut operation: Op, options: WriteOptions) -> Result<Command, Error> {
         validate::operation(&mut operation, 0, self.limits())?;
-        let WriteOptions { if_mod_revision, if_lease, request_id, prev_kv } = options;
+        let WriteOptions { if_mod_revision, if_lease, request_id, prev_kv, message } = options;
         if_lease.map_or(Ok(()), validate::lease)?;
         // `prev_kv` needs a transaction. The result of a plain Set or Delete loses the previous value when it is stored
         // for retries or forwarded between nodes.
@@ -254,7 +274,7 @@ impl Service {
                 unreachable!("the operation must be a Set or a Delete")
             }
         };
-        with_request_id(command, request_id)
+        with_request_id(command.annotated(validate::message(message)?), request_id)
     }
 
     /// Finds the exclusive end key for a DeleteRange with a limit: the key after the first `limit` keys, or after as
@@ -309,13 +329,13 @@ pub(crate) fn effect_bytes(effect: &Effect) -> usize {
     txn.size_bytes() + PAIR_OVERHEAD_BYTES * pairs(txn)
 }
 
-fn with_request_id(command: Command, request_id: Option<RequestId>) -> Result<Command, Error> {
+pub(super) fn with_request_id(command: Command, request_id: Option<RequestId>) -> Result<Command, Error> {
     let Some(request_id) = request_id else { return Ok(command) };
     validate::request_id(&request_id)?;
     Ok(Command::Idempotent(request_id, Box::new(command)))
 }
 
-fn txn_effect(effect: Effect) -> Result<TxnEffect, Error> {
+pub(super) fn txn_effect(effect: Effect) -> Result<TxnEffect, Error> {
     match effect {
         Effect::Txn(effect) => Ok(effect),
         _ => Err(Error::unexpected_response()),

@@ -237,7 +237,7 @@ impl Scanner {
     async fn read(&self) -> Result<(Vec<KeyValue>, Cursor), Error> {
         let store = match self.view.take() {
             Some(store) => store,
-            None => self.service.await_view(&self.context, &self.range).await?,
+            None => self.service.await_view(&self.context, std::slice::from_ref(&self.range)).await?,
         };
         let cost_bytes = self.cursor.cost_bytes(&store);
         let mut cursor = self.cursor.clone();

@@ -12,13 +12,13 @@ use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use lograft_admission::tenants::PoolPermit;
 use lograft_kv::{
-    Attachment, Command, Compacted, Compare, CompareTarget, DeleteCause, Effect, KeyDiff, KeyRange, Op,
-    OpEffect, Operand, Ordering, Privilege, Store, StoredValue, Txn, Usage, Version,
+    Annotation, Attachment, Command, Compacted, Compare, CompareTarget, DeleteCause, Effect, KeyDiff,
+    KeyRange, Op, OpEffect, Operand, Ordering, Privilege, Store, StoredValue, Txn, Usage, Version,
 };
 use lograft_node::config::limits::MIB;
 use lograft_node::{Consistency, Header};
 use lograft_types::lock_key::lock_name;
-use lograft_types::{LeaseId, Reason, Revision};
+use lograft_types::{LeaseId, MAX_APPLIED_KEYS, Reason, Revision};
 use tokio::time::sleep;
 
 use crate::access::authorizer::Permission;
@@ -29,11 +29,11 @@ use crate::stream::StreamPermission;
 use crate::stream::parked::Parked;
 use crate::{Error, RequestContext, Service, WriteOutcome, validate};
 
-/// The most keys in one transaction of an undo. Applying that many takes a few milliseconds.
-const MAX_TXN_KEYS: usize = 1000;
+/// An undo up to this size is one transaction, so that it reverts what one request can write. The keys count twice.
+const ATOMIC: TxnSize = TxnSize { writes: MAX_APPLIED_KEYS, bytes: 2 * MIB };
 
-/// The most bytes of keys and values in one transaction of an undo. A single larger pair is written alone.
-const MAX_TXN_BYTES: usize = MIB;
+/// The transactions of a larger undo. Applying one takes a few milliseconds. A single larger pair is written alone.
+const BATCH: TxnSize = TxnSize { writes: 1000, bytes: MIB };
 
 /// How often an undo responds while it waits for a rate limit. Clients give up on a silent stream.
 const WAITING_INTERVAL: Duration = Duration::from_millis(500);
@@ -52,6 +52,8 @@ pub struct Undo {
     pub to: Option<Revision>,
     /// Only report the plan.
     pub dry_run: bool,
+    /// Why the changes are reverted, for the history.
+    pub message: String,
 }
 
 /// One response of an undo. The first has no keys; each later one reports one transaction, or has no keys
@@ -152,7 +154,7 @@ const ATOMIC_PASSES: &[Pass] = &[&[UndoAction::Delete, UndoAction::Restore, Undo
 const PASSES: &[Pass] = &[&[UndoAction::Delete], &[UndoAction::Restore, UndoAction::Create], SKIPS];
 
 /// The size of a transaction so far.
-#[derive(Debug, Default)]
+#[derive(Clone, Copy, Debug, Default)]
 struct TxnSize {
     writes: usize,
     bytes: usize,
@@ -258,7 +260,7 @@ impl Plan {
             }
             summary.total_keys += 1;
             if step.report.action.is_write() {
-                summary.is_split |= !size.add(&step);
+                summary.is_split |= !size.add(&step, ATOMIC);
                 if let Some(stored) = store.get(&step.report.key) {
                     summary.first_replaced.get_or_insert_with(|| step.report.key.clone());
                     summary.replaced.keys += 1;
@@ -270,7 +272,13 @@ impl Plan {
     }
 
     /// Returns the steps of the next response: the writes of one transaction, or a limited number of skipped keys.
-    fn next_steps(&self, store: &Store, range: &KeyRange, pass: Pass) -> Result<Vec<Step>, Compacted> {
+    fn next_steps(
+        &self,
+        store: &Store,
+        range: &KeyRange,
+        pass: Pass,
+        limit: TxnSize,
+    ) -> Result<Vec<Step>, Compacted> {
         let mut steps = Vec::new();
         let mut size = TxnSize::default();
         for step in self.steps(store, range)? {
@@ -278,7 +286,7 @@ impl Plan {
             if !pass.contains(&step.report.action) {
                 continue;
             }
-            if !size.add(&step) {
+            if !size.add(&step, limit) {
                 break;
             }
             steps.push(step);
@@ -295,11 +303,11 @@ impl UndoAction {
 
 impl TxnSize {
     /// Adds a step. Returns whether the transaction is still within its limits.
-    fn add(&mut self, step: &Step) -> bool {
+    fn add(&mut self, step: &Step, limit: Self) -> bool {
         self.writes += 1;
         // The key appears in the comparison and in the operation.
         self.bytes += 2 * step.report.key.len() + step.value.as_ref().map_or(0, |old| old.value().len());
-        self.writes == 1 || self.writes <= MAX_TXN_KEYS && self.bytes <= MAX_TXN_BYTES
+        self.writes == 1 || self.writes <= limit.writes && self.bytes <= limit.bytes
     }
 }
 
@@ -351,7 +359,8 @@ impl Service {
     }
 
     async fn plan_undo(&self, context: &RequestContext, request: Undo) -> Result<Run, Error> {
-        let Undo { range, since, to, dry_run } = request;
+        let Undo { range, since, to, dry_run, message } = request;
+        let annotation = validate::message(message)?;
         validate::range(&range, self.limits())?;
         let is_single_key = range.key().is_some();
         self.deny_unauthenticated(context)?;
@@ -390,6 +399,7 @@ impl Service {
             plan,
             progress,
             dry_run,
+            annotation,
             reported: 0,
             debt: Duration::ZERO,
             passes: if is_atomic { ATOMIC_PASSES } else { PASSES },
@@ -415,6 +425,7 @@ struct Run {
     /// The last response, without its keys.
     progress: UndoProgress,
     dry_run: bool,
+    annotation: Annotation,
     /// The number of keys reported so far.
     reported: u64,
     /// How much longer the next transaction waits for a rate limit.
@@ -440,7 +451,8 @@ impl Run {
             let (view, slot) = self.take_view().await.map_err(|error| self.interrupted(error))?;
             let context = self.context.next_step();
             let plan = self.plan.clone();
-            let read = move |store: &Store, range: &KeyRange| plan.next_steps(store, range, pass);
+            let limit = if self.progress.is_atomic && pass != SKIPS { ATOMIC } else { BATCH };
+            let read = move |store: &Store, range: &KeyRange| plan.next_steps(store, range, pass, limit);
             let steps = view.read(&context, self.plan.from, view.scan_cost_bytes(), read).await;
             let mut steps = steps.map_err(|error| self.interrupted(error))?;
             self.view.put((view, slot));
@@ -491,7 +503,7 @@ impl Run {
             }
             let txn = Txn { success: writes.iter().map(|step| step.operation()).collect(), ..Txn::default() };
             let context = self.context.next_step();
-            match self.service.write(&context, Command::Txn(txn)).await {
+            match self.service.write(&context, Command::Txn(txn).annotated(self.annotation.clone())).await {
                 Ok(reply) => {
                     let Effect::Txn(effect) = reply.value else { return Err(Error::unexpected_response()) };
                     for (step, effect) in writes.into_iter().zip(effect.effects) {

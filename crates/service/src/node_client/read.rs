@@ -155,14 +155,14 @@ impl Service {
         Ok(user.map(|user| View { header, store: *store, user, range, work: None }))
     }
 
-    /// Returns the local store, for a stream of `range` to continue with. Waits while the node is overloaded or is
+    /// Returns the local store, for a stream of `ranges` to continue with. Waits while the node is overloaded or is
     /// loading a snapshot.
     pub(crate) async fn await_view(
         &self,
         context: &RequestContext,
-        range: &KeyRange,
+        ranges: &[KeyRange],
     ) -> Result<Store, Error> {
-        let permission = Permission::Read(range);
+        let permission = Permission::ReadEach(ranges);
         loop {
             match self.try_view(&context.next_step(), permission, Consistency::Serializable).await {
                 Ok(Ok(view)) => return Ok(view.store),
@@ -182,7 +182,7 @@ impl Service {
         group: Option<&Arc<WakeGroup>>,
     ) -> Result<Subscription, Error> {
         let auth = self.0.node.auth();
-        self.0.authorizer.authorize_in(context, auth.as_ref(), Permission::Read(watcher.range()))?;
+        self.0.authorizer.authorize_in(context, auth.as_ref(), Permission::ReadEach(watcher.ranges()))?;
         let tenant = context.principal.tenant(auth.as_ref(), context.reservation.remote());
         Ok(self.0.node.handle.feed().subscribe(watcher, tenant, group)?)
     }
@@ -237,6 +237,7 @@ fn first_keys(permission: Permission<'_>) -> Option<CompareTarget> {
     match permission {
         Permission::ReadKey(key) => Some(CompareTarget::Key(key.clone())),
         Permission::Read(range) => Some(CompareTarget::Range(range.clone())),
+        Permission::ReadEach([range, ..]) => Some(CompareTarget::Range(range.clone())),
         Permission::Txn(txn) => txn.first_keys(),
         _ => None,
     }

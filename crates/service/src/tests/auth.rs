@@ -24,7 +24,7 @@ async fn a_watch_that_has_lost_its_permission_gets_no_empty_response() {
     let ann = fixture.context("ann").await;
     let options = WatchOptions { filter: EventFilter::ALL, progress: false, coalesce: true };
     let range = KeyRange::only(&"quiet".into());
-    let mut watch = fixture.service.watch(&ann, range, WatchStart::Now, options).await.unwrap();
+    let mut watch = fixture.service.watch(&ann, &[range], WatchStart::Now, options).await.unwrap();
 
     // The stream stays open until a majority has confirmed the denial. A confirmation of the same instant would count.
     tokio::time::advance(Duration::from_millis(1)).await;

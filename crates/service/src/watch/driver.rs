@@ -53,10 +53,13 @@ impl Service {
     pub(super) async fn authorize_watch(
         &self,
         context: &RequestContext,
-        range: &KeyRange,
+        ranges: &[KeyRange],
     ) -> Result<(), Error> {
-        let result =
-            self.0.authorizer.authorize(context, Permission::Read(range), Freshness::ConfirmDenial).await;
+        let result = self
+            .0
+            .authorizer
+            .authorize(context, Permission::ReadEach(ranges), Freshness::ConfirmDenial)
+            .await;
         result.map_err(|error| if error.reason == Reason::NoLeader { lagging() } else { error })
     }
 
@@ -128,7 +131,7 @@ impl Watch {
     /// that coalesced diff.
     pub(super) async fn read_behind(&mut self, batch_bytes: usize) -> Result<Option<ChangeBatch>, Error> {
         let before = self.subscription.watcher.position();
-        let view = async || self.service.await_view(&self.context, self.subscription.watcher.range()).await;
+        let view = async || self.service.await_view(&self.context, self.subscription.watcher.ranges()).await;
         let mut store = view().await?;
         let mut slot = None;
         if is_large(past_cost_bytes(&store, self.subscription.watcher.range())) {
@@ -155,9 +158,12 @@ impl Watch {
         // is a client that is still receiving a listing of the range, such as the initial contents: that listing is
         // always completed.
         if batch.as_ref().is_some_and(|batch| batch.is_diff) && before.is_exact() && !self.coalesce {
-            let range = self.subscription.watcher.range().clone();
+            let ranges = self.subscription.watcher.ranges().to_vec();
             let oldest = offload(&self.context, usize::MAX, move || {
-                store.oldest_revision(&range).max(store.history_status().restored)
+                ranges
+                    .iter()
+                    .map(|range| store.oldest_revision(range))
+                    .fold(store.history_status().restored, Ord::max)
             })
             .await;
             return Err(compacted(before.complete, oldest));

@@ -22,6 +22,9 @@ const MAX_BATCH_INTERVAL: Duration = Duration::from_millis(10);
 /// A timer would round a shorter delay up.
 const MIN_BATCH_INTERVAL: Duration = Duration::from_millis(1);
 
+/// The ranges of one watch.
+const MAX_RANGES: usize = 32;
+
 /// Where a watch starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WatchStart {
@@ -54,6 +57,8 @@ pub struct WatchBatch {
     pub header: Header,
     /// Distinguishes clusters that were created with the same flags, and so have the same id; 0 if unknown.
     pub lineage: u64,
+    /// How many ranges the request has named.
+    pub ranges: usize,
     /// The changes, and the watch's resume position after them.
     pub changes: ChangeBatch,
     /// Whether the client may use this batch's position to resume the watch.
@@ -66,7 +71,7 @@ pub struct WatchBatch {
 }
 
 impl Service {
-    /// Starts a watch. The first batch is sent immediately, even if it is empty. The stream ends with its first error.
+    /// Starts a watch of one or more ranges. The first batch is sent immediately, even if it is empty. The stream ends with its first error.
     ///
     /// # Errors
     /// Fails if the range is invalid, permission is denied, there are too many watches, the start revision was
@@ -74,14 +79,17 @@ impl Service {
     pub async fn watch(
         &self,
         context: &RequestContext,
-        range: KeyRange,
+        ranges: &[KeyRange],
         start: WatchStart,
         options: WatchOptions,
     ) -> Result<BoxStream<'static, Result<WatchBatch, Error>>, Error> {
-        validate::range(&range, self.limits())?;
+        if !(1..=MAX_RANGES).contains(&ranges.len()) {
+            return Err(Error::invalid(format!("a watch may have up to {MAX_RANGES} prefixes")));
+        }
+        ranges.iter().try_for_each(|range| validate::range(range, self.limits()))?;
         self.check_current()?;
-        let range = copy_range(&range);
-        self.authorize_watch(context, &range).await?;
+        let ranges: Vec<_> = ranges.iter().map(copy_range).collect();
+        self.authorize_watch(context, &ranges).await?;
         match start {
             // Catch up with the leader first, so that the watch does not report writes that were acknowledged before it
             // started. Ignore the error: without a majority, the watch starts at the local revision.
@@ -92,7 +100,7 @@ impl Service {
             WatchStart::Revision(_) | WatchStart::Resume(_) => {}
         }
         // Authorize again, because the node may have learned while catching up that auth is enabled.
-        self.authorize_watch(context, &range).await?;
+        self.authorize_watch(context, &ranges).await?;
 
         let present = self.handle().feed().present().revision;
         let position = match start {
@@ -103,7 +111,7 @@ impl Service {
             }
             WatchStart::Resume(position) => position,
         };
-        let watcher = Watcher::new(range.clone(), options.filter, position);
+        let watcher = Watcher::of_ranges(ranges.clone(), options.filter, position);
         let mut watch = self.subscribe(context, watcher, options.coalesce, None)?;
         let history = watch.feed().history();
         if !options.coalesce && position.is_exact() && position.complete < history.floor.max(history.restored)
@@ -117,6 +125,7 @@ impl Service {
         let is_resumed = matches!(start, WatchStart::Resume(_));
         let single = SingleWatch {
             watch,
+            ranges: ranges.len(),
             sends_progress: options.progress,
             sent_at: None,
             is_caught_up: false,
@@ -125,12 +134,13 @@ impl Service {
         };
         let batches =
             stream::try_unfold(single, |mut single| async { Ok(Some((single.next().await?, single))) });
-        Ok(self.while_current(context, StreamPermission::Read(range), batches.boxed()))
+        Ok(self.while_current(context, StreamPermission::ReadEach(ranges), batches.boxed()))
     }
 }
 
 struct SingleWatch {
     watch: Watch,
+    ranges: usize,
     sends_progress: bool,
     /// When the last batch was built; `None` before the first.
     sent_at: Option<Instant>,
@@ -161,7 +171,14 @@ impl SingleWatch {
         let header = self.watch.feed().present();
         let is_resumable = !self.starts_later || changes.position.newest <= header.revision;
         let lineage = self.watch.feed().lineage();
-        Ok(WatchBatch { header, lineage, is_resumable, size_bytes: size_bytes(&changes.changes), changes })
+        Ok(WatchBatch {
+            header,
+            lineage,
+            ranges: self.ranges,
+            is_resumable,
+            size_bytes: size_bytes(&changes.changes),
+            changes,
+        })
     }
 
     async fn next_changes(&mut self) -> Result<(ChangeBatch, ResponsePermit), Error> {

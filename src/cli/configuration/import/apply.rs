@@ -3,24 +3,18 @@
 use std::collections::VecDeque;
 use std::pin::Pin;
 
-use futures_util::StreamExt;
-use futures_util::future::try_join_all;
-use futures_util::stream::FuturesUnordered;
+use futures_util::stream::{self, FuturesUnordered};
+use futures_util::{StreamExt, TryStreamExt};
 use lograft_client::v1::compare::{Operand, Result as Relation};
 use lograft_client::v1::op::Op;
 use lograft_client::{Client, Entry, Error, Outcome, Reason, v1};
 use tokio::time::Instant;
 
-use super::plan::{Action, Change, Plan};
+use super::batches::{self, size_bytes};
+use super::plan::{Action, CONCURRENT_READS, Change, Plan};
 use super::quote_key;
-use crate::cli::exit::{Code, Failure};
+use crate::cli::exit::{Code, Failure, print_stderr};
 use crate::cli::terminal::output;
-
-/// The keys of a transaction. The result of more deletions would be too large for the cluster to keep for a retry.
-pub(super) const BATCH_KEYS: usize = 96;
-
-/// The size of a transaction's keys and values: half of the default `--max-request-bytes`.
-const BATCH_BYTES: usize = 1 << 20;
 
 /// The transactions in flight, and their size: enough to fill a distant link, and a small part of what a node admits.
 const CONCURRENT_BATCHES: usize = 64;
@@ -40,6 +34,8 @@ pub(super) struct Applied {
     pub(super) failure: Option<Failure>,
     /// Whether a transaction may have been applied that the other fields do not include.
     pub(super) is_uncertain: bool,
+    /// Whether running the import again would fail in the same way.
+    pub(super) is_refused: bool,
 }
 
 impl Applied {
@@ -60,15 +56,16 @@ enum Attempt {
 }
 
 /// Writes the changes. After an error or `interrupt`, it still waits for the transactions in flight, so that the result
-/// is exact. A conflict is an error unless the caller `skips_conflicts`.
+/// is exact. A conflict is an error, unless the caller `skips_conflicts` and there are several transactions.
 pub(super) async fn apply(
     client: &Client,
-    Plan { changes, guards, is_indivisible, .. }: &Plan,
+    plan: &Plan,
     skips_conflicts: bool,
     mut interrupt: Pin<&mut impl Future<Output = Failure>>,
 ) -> Applied {
+    let changes = &plan.changes;
     let bar = output::progress_bar("write", changes.len() as u64, "{prefix} [{bar:40}] {pos}/{len} keys");
-    let mut waiting = batches(changes);
+    let mut waiting = VecDeque::from(plan.batches.clone());
     let mut in_flight = FuturesUnordered::new();
     let mut in_flight_bytes = 0;
     let mut writing_batches = 0;
@@ -80,15 +77,16 @@ pub(super) async fn apply(
             // Remove keys only after all others have been written.
             && let Some(mut batch) = waiting.pop_front_if(|batch| writing_batches == 0 || !has_removals(batch))
         {
-            let guards = if batch.len() == changes.len() { &guards[..] } else { &[] };
+            let is_whole = batch.len() == changes.len();
+            let guards = if is_whole { &plan.guards[..] } else { &[] };
             let now = Instant::now();
             applied
                 .expired
                 .extend(batch.extract_if(.., |change| change.expires.is_some_and(|end| end <= now)));
-            if !batch.is_empty() {
-                in_flight_bytes += batch.iter().map(size_bytes).sum::<usize>();
+            if !batch.is_empty() || plan.schema.is_some() {
+                in_flight_bytes += size_bytes(&batch);
                 writing_batches += usize::from(has_writes(&batch));
-                in_flight.push(async move { (attempt(client, &batch, guards).await, batch) });
+                in_flight.push(async move { (attempt(client, plan, &batch, guards).await, batch, is_whole) });
             }
         }
         let finished = tokio::select! {
@@ -99,39 +97,45 @@ pub(super) async fn apply(
             }
             finished = in_flight.next() => finished,
         };
-        let Some((result, mut batch)) = finished else { break };
-        in_flight_bytes -= batch.iter().map(size_bytes).sum::<usize>();
+        let Some((result, mut batch, is_whole)) = finished else { break };
+        in_flight_bytes -= size_bytes(&batch);
         writing_batches -= usize::from(has_writes(&batch));
         match result {
             Ok(Attempt::Written { revision }) => {
-                applied.revisions.push(revision);
+                // A schema alone takes no revision.
+                if !batch.is_empty() {
+                    applied.revisions.push(revision);
+                }
                 applied.written.append(&mut batch);
             }
-            Ok(Attempt::Conflict { .. }) if !skips_conflicts => {
-                applied.failure.get_or_insert(Failure::new(
-                    Code::ConditionFailed,
-                    "a key has changed since the plan was made",
-                ));
-            }
             Ok(Attempt::Conflict { revisions }) => {
-                let mut rest = Vec::new();
-                for (change, revision) in batch.into_iter().zip(revisions) {
-                    let list =
-                        if revision == change.compared_revision { &mut rest } else { &mut applied.conflicts };
-                    list.push(change);
+                let mut now = revisions.into_iter();
+                let changed: Vec<_> =
+                    batch.extract_if(.., |change| now.next() != Some(change.compared_revision)).collect();
+                if is_whole || !skips_conflicts {
+                    let key =
+                        changed.first().map_or_else(|| "a key".to_owned(), |change| quote_key(&change.key));
+                    let outcome = if is_whole { ", so nothing was written" } else { "" };
+                    let why = format!("{key} has changed since the plan was made{outcome}");
+                    applied.failure.get_or_insert(Failure::new(Code::ConditionFailed, why));
+                } else if !batch.is_empty() {
+                    waiting.push_front(batch);
                 }
-                if !rest.is_empty() {
-                    waiting.push_front(rest);
+                if skips_conflicts {
+                    applied.conflicts.extend(changed);
                 }
             }
-            // The server has a lower limit than the default.
-            Err(error)
-                if error.reason() == Some(Reason::RequestTooLarge) && batch.len() > 1 && !is_indivisible =>
-            {
-                waiting.push_front(batch.split_off(batch.len() / 2));
-                waiting.push_front(batch);
+            Err(error) if can_split(plan, &batch, &error) => {
+                if is_whole {
+                    print_stderr(&format!(
+                        "this takes several transactions, because one was refused: {error}"
+                    ));
+                }
+                batches::split(batch).into_iter().rev().for_each(|part| waiting.push_front(part));
             }
             Err(error) => {
+                applied.is_refused |=
+                    matches!(error.reason(), Some(Reason::SchemaViolation | Reason::InvalidSchema));
                 applied.is_uncertain |= error.outcome() == Outcome::Unknown;
                 applied.failure.get_or_insert(error.into());
             }
@@ -141,7 +145,7 @@ pub(super) async fn apply(
     bar.finish_and_clear();
     applied.revisions.sort_unstable();
     applied.conflicts.sort_by(|a, b| a.key.cmp(&b.key));
-    if applied.processed() == changes.len() {
+    if applied.processed() == changes.len() && waiting.is_empty() {
         // The interrupt came too late to stop anything.
         applied.failure.take_if(|failure| failure.code == Code::Interrupted);
     }
@@ -150,10 +154,10 @@ pub(super) async fn apply(
 
 /// Checks that the server accepts the longest TTL, before a plan of several transactions has written a part of its keys.
 /// The server validates the operations of a branch that it does not execute too.
-pub(super) async fn check_longest_ttl(client: &Client, changes: &[Change]) -> Result<(), Failure> {
+pub(super) async fn check_longest_ttl(client: &Client, plan: &Plan) -> Result<(), Failure> {
     let longest =
-        changes.iter().filter(|change| change.expires.is_some()).max_by_key(|change| change.expires);
-    let Some(longest) = longest.filter(|_| batches(changes).len() > 1) else { return Ok(()) };
+        plan.changes.iter().filter(|change| change.expires.is_some()).max_by_key(|change| change.expires);
+    let Some(longest) = longest.filter(|_| !batches::is_small(&plan.changes)) else { return Ok(()) };
     let request = v1::TxnRequest { failure: vec![operation(longest)], ..Default::default() };
     client.raw().txn(request).await.map(drop).map_err(|error| {
         let Failure { code, message } = error.into();
@@ -169,45 +173,83 @@ fn has_writes(batch: &[Change]) -> bool {
     batch.first().is_some_and(|change| change.action != Action::Remove)
 }
 
-/// The key occurs in the comparison and in the operation.
-fn size_bytes(change: &Change) -> usize {
-    change.writes().map(|write| 2 * write.key.len() + write.value.len()).sum()
+/// Whether smaller batches may succeed: the server has a lower limit than the default, or is not upgraded yet.
+fn can_split(plan: &Plan, batch: &[Change], error: &Error) -> bool {
+    let is_too_large = error.reason() == Some(Reason::RequestTooLarge)
+        || error.reason() == Some(Reason::UpgradeRequired) && !batches::is_small(batch);
+    is_too_large && batch.len() > 1 && !plan.is_indivisible
 }
 
-/// Divides the changes into transactions.
-pub(super) fn batches(changes: &[Change]) -> VecDeque<Vec<Change>> {
-    let mut batches = VecDeque::<Vec<Change>>::new();
-    let mut batch_keys = 0;
-    let mut batch_bytes = 0;
-    for change in changes {
-        batch_keys += change.writes().count();
-        batch_bytes += size_bytes(change);
-        match batches.back_mut() {
-            Some(batch) if batch_keys <= BATCH_KEYS && batch_bytes <= BATCH_BYTES => {
-                batch.push(change.clone())
-            }
-            _ => {
-                batches.push_back(vec![change.clone()]);
-                batch_keys = change.writes().count();
-                batch_bytes = size_bytes(change);
-            }
+/// Checks the batches that a schema may apply to, and splits the plan as [`apply`] would.
+pub(super) async fn rehearse(client: &Client, plan: &mut Plan) -> Result<(), Error> {
+    if plan.batches.len() > 1 && !plan.is_indivisible {
+        return Ok(());
+    }
+    for batch in plan.batches.clone() {
+        let request = v1::ApplyRequest { dry_run: true, ..apply_request(plan, &batch, &[]) };
+        match client.raw().apply(request).await {
+            Ok(_) => {}
+            Err(error) if can_split(plan, &batch, &error) => plan.batches = batches::split(batch),
+            // Such a cluster has no schemas.
+            Err(error)
+                if error.reason() == Some(Reason::UpgradeRequired)
+                    && plan.schema.is_none()
+                    && batches::is_small(&batch) => {}
+            Err(error) => return Err(error),
         }
     }
-    batches
+    Ok(())
 }
 
-async fn attempt(client: &Client, batch: &[Change], guards: &[v1::Compare]) -> Result<Attempt, Error> {
-    let (mut compare, success): (Vec<_>, _) =
-        batch.iter().flat_map(Change::writes).map(|change| (comparison(change), operation(change))).unzip();
-    compare.extend_from_slice(guards);
-    let response = client.raw().txn(v1::TxnRequest { compare, success, ..Default::default() }).await?;
-    if response.succeeded {
-        return Ok(Attempt::Written { revision: response.header.map_or(0, |header| header.revision) });
+fn apply_request(plan: &Plan, batch: &[Change], guards: &[v1::Compare]) -> v1::ApplyRequest {
+    let changes = batch.iter().flat_map(Change::writes).map(|change| v1::KeyChange {
+        key_bytes: change.key.clone(),
+        value_bytes: change.value.clone(),
+        delete: change.action == Action::Remove,
+        ttl_ms: ttl_ms(change),
+        if_mod_revision: Some(change.compared_revision),
+        ..Default::default()
+    });
+    v1::ApplyRequest {
+        changes: changes.collect(),
+        compare: guards.to_vec(),
+        set_schema: plan.schema.clone(),
+        ..Default::default()
+    }
+}
+
+async fn attempt(
+    client: &Client,
+    plan: &Plan,
+    batch: &[Change],
+    guards: &[v1::Compare],
+) -> Result<Attempt, Error> {
+    let written = if plan.schema.is_none() && batches::is_small(batch) {
+        let (mut compare, success): (Vec<_>, _) = batch
+            .iter()
+            .flat_map(Change::writes)
+            .map(|change| (comparison(change), operation(change)))
+            .unzip();
+        compare.extend_from_slice(guards);
+        let response = client.raw().txn(v1::TxnRequest { compare, success, ..Default::default() }).await?;
+        response.succeeded.then_some(response.header)
+    } else {
+        let response = client.raw().apply(apply_request(plan, batch, guards)).await?;
+        response.succeeded.then_some(response.header)
+    };
+    if let Some(header) = written {
+        return Ok(Attempt::Written { revision: header.map_or(0, |header| header.revision) });
     }
     // Not in the transaction's failure branch: the values may exceed the size limit of its response.
-    let current = try_join_all(batch.iter().map(|change| client.get(&change.key).into_future())).await?;
-    let revisions = current.iter().map(|entry| entry.as_ref().map_or(0, Entry::revision)).collect();
+    let reads =
+        stream::iter(batch).map(|change| client.get(&change.key).into_future()).buffered(CONCURRENT_READS);
+    let revisions = reads.map_ok(|entry| entry.as_ref().map_or(0, Entry::revision)).try_collect().await?;
     Ok(Attempt::Conflict { revisions })
+}
+
+/// A TTL of 0 is invalid, so this rounds up.
+fn ttl_ms(change: &Change) -> Option<u64> {
+    change.expires.map(|end| end.saturating_duration_since(Instant::now()).as_millis() as u64 + 1)
 }
 
 fn comparison(change: &Change) -> v1::Compare {
@@ -222,18 +264,12 @@ fn comparison(change: &Change) -> v1::Compare {
 fn operation(change: &Change) -> v1::Op {
     let key_bytes = change.key.clone();
     let op = match change.action {
-        Action::Add | Action::Change => {
-            // A TTL of 0 is invalid, so round up.
-            let ttl_ms = change
-                .expires
-                .map(|end| end.saturating_duration_since(Instant::now()).as_millis() as u64 + 1);
-            Op::Set(v1::SetRequest {
-                key_bytes,
-                value_bytes: change.value.clone(),
-                ttl_ms,
-                ..Default::default()
-            })
-        }
+        Action::Add | Action::Change => Op::Set(v1::SetRequest {
+            key_bytes,
+            value_bytes: change.value.clone(),
+            ttl_ms: ttl_ms(change),
+            ..Default::default()
+        }),
         Action::Remove => Op::Delete(v1::DeleteRequest { key_bytes, ..Default::default() }),
     };
     v1::Op { op: Some(op) }

@@ -9,27 +9,28 @@ use clap::Args;
 use lograft_client::{Client, Entry, Error, v1};
 
 use super::super::lifetime::Lifetimes;
-use super::apply::BATCH_KEYS;
 use super::file::{Contents, Record};
 use super::plan::not_written_after;
-use super::{Exclusions, Job, Operation, quote_key};
-use crate::cli::args::ClientArgs;
+use super::{Exclusions, Job, Operation, Preview, UNCHANGED, quote_key};
+use crate::cli::args::{ClientArgs, MessageArg};
 use crate::cli::exit::{Failure, print_stderr};
 use crate::cli::read_write::keys::not_empty;
 use crate::cli::render;
-use crate::cli::subcommands::{client, run};
+use crate::cli::render::history::{text_or_bytes, version_of};
+use crate::cli::subcommands::{CtrlC, client, run};
 use crate::cli::terminal::{hint, output};
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  lograft cp staging/ prod/ --prefix --dry-run    print what would change; `lograft diff` shows the values
+  lograft cp staging/ prod/ --prefix --dry-run    print what would change; --diff adds the values
   lograft cp staging/ prod/ --prefix --delete     make prod/ equal to staging/
   lograft cp dev/ prod/ --prefix --exclude db     leave prod/db and the keys below it alone
   lograft mv app/old app/new                      rename one key
-Up to 96 writes and 1 MiB are atomic; moving a key takes two writes, which are never separated. The command stops with
-exit code 8 if another client changes a key that the plan replaces or removes or, if it is atomic and no source key
-has a lease or a TTL, sets one. The output ends with the command that undoes it.
+  lograft mv canary/a/ prod/ --prefix --permanent promote the overrides of a canary
+Up to 10,000 writes and 2 MiB are atomic; moving a key takes two writes, which are never separated. The command
+stops with exit code 8 if another client changes a key that the plan replaces or removes or, if it is atomic and no
+source key has a lease or a TTL, sets one. The output ends with the command that undoes it.
 
 A key with a TTL keeps its deadline. Keys of granted leases, such as locks, are left out and named, and the command
 fails rather than overwrite one. --delete keeps all keys with a lease or a TTL.")]
@@ -48,12 +49,16 @@ pub struct CopyArgs {
     delete: bool,
     #[command(flatten)]
     exclusions: Exclusions,
-    /// Print the plan, and change nothing
+    /// Make the keys that have a TTL permanent
     #[arg(long)]
-    dry_run: bool,
+    permanent: bool,
+    #[command(flatten)]
+    preview: Preview,
     /// Do not ask for confirmation. Without a terminal, only a --delete of most keys needs this
     #[arg(short, long)]
     yes: bool,
+    #[command(flatten)]
+    pub why: MessageArg,
     #[command(flatten)]
     pub client: ClientArgs,
 }
@@ -66,7 +71,7 @@ pub async fn copy(args: &CopyArgs, operation: Operation) -> Result<(), Failure> 
     if source == target || args.prefix && (source.starts_with(target) || target.starts_with(source)) {
         return Err(Failure::invalid("the source and the target overlap"));
     }
-    let client = client(&args.client)?;
+    let client = client(&args.client)?.with_message(&args.why.message);
     let mut contents = Contents {
         name: quote_key(source),
         prunes: args.delete,
@@ -85,6 +90,7 @@ pub async fn copy(args: &CopyArgs, operation: Operation) -> Result<(), Failure> 
         let key = Bytes::from([target, &entry.key()[source.len()..]].concat());
         let carried = lifetime.map(|lifetime| lifetime.for_copy(entry.key())).transpose()?;
         let deadline_ms = match carried.transpose() {
+            Ok(_) if args.permanent => None,
             Ok(deadline_ms) => deadline_ms,
             Err(omission) => {
                 omission.report(entry.key());
@@ -108,26 +114,23 @@ pub async fn copy(args: &CopyArgs, operation: Operation) -> Result<(), Failure> 
     }
     contents.remove_excluded()?;
     let shared = &source[..source.iter().zip(target).take_while(|(one, other)| one == other).count()];
-    // One undo is atomic, but needs the permission for a prefix of both. The undo of a large move selects a period,
-    // in which others may have written to that prefix.
-    let scopes: &[_] = match operation {
-        Operation::Move if 2 * contents.records.len() <= BATCH_KEYS && client.count(shared).await.is_ok() => {
-            &[shared]
-        }
-        Operation::Move => &[source, target],
-        Operation::Copy | Operation::Import => &[target],
-    };
-    Job {
+    let mut ctrl_c = CtrlC::listen()?;
+    let is_move = operation == Operation::Move;
+    let scopes: &[_] = if is_move { &[source, target] } else { &[target] };
+    // One undo is atomic, but needs the permission for a prefix of both.
+    let is_permitted = async { Ok(is_move && client.count(shared).await.is_ok()) };
+    let common = ctrl_c.interruptible(is_permitted, UNCHANGED).await?.then_some(shared);
+    let job = Job {
         operation,
         contents,
         source_guard,
-        dry_run: args.dry_run,
+        schema: None,
+        preview: args.preview,
         yes: args.yes,
         args: &args.client,
         client,
-    }
-    .run(scopes)
-    .await
+    };
+    job.run(&mut ctrl_c, scopes, common).await
 }
 
 /// Prints how two keys or prefixes differ, at one revision.
@@ -205,22 +208,11 @@ async fn read(client: &Client, name: &[u8], is_prefix: bool, revision: u64) -> R
 }
 
 fn version(entry: &Entry) -> v1::KeyVersion {
-    let (value, value_bytes) = text_or_bytes(entry.value());
     v1::KeyVersion {
-        value,
-        value_bytes,
-        size_bytes: entry.value().len() as u64,
         create_revision: entry.create_revision(),
         mod_revision: entry.revision(),
         version: entry.version(),
         lease: entry.lease().unwrap_or(0),
-        value_compacted: false,
+        ..version_of(entry.value())
     }
-}
-
-fn text_or_bytes(bytes: &[u8]) -> (String, Bytes) {
-    str::from_utf8(bytes).map_or_else(
-        |_| (String::new(), Bytes::copy_from_slice(bytes)),
-        |text| (text.to_owned(), Bytes::new()),
-    )
 }

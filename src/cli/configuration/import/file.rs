@@ -60,7 +60,13 @@ pub(super) struct Contents {
     /// Whether the file is YAML, TOML or nested JSON.
     pub(super) is_nested: bool,
     /// A warning for each null. Only these change a value, so other warnings must not crowd them out.
-    pub(super) nulls: Vec<String>,
+    pub(super) nulls: BTreeMap<Bytes, String>,
+    /// The nulls under a schema. There must be neither such a key nor such a folder.
+    pub(super) absent: Vec<Bytes>,
+    /// The lists that have become folders.
+    pub(super) lists: Vec<Vec<u8>>,
+    /// What a warning says before the line: the file's name, if there are several.
+    pub(super) origin: String,
     /// Whether a nested list becomes a folder, and not one key.
     pub(super) indexes_lists: bool,
     /// The selected document of a YAML file.
@@ -102,14 +108,12 @@ impl From<io::Error> for Invalid {
 }
 
 impl Contents {
-    /// Returns the contents of an import, without any keys yet.
-    pub(super) fn new(args: &ImportArgs) -> Self {
+    /// Returns the contents of one file of an import, without any keys yet.
+    pub(super) fn new(args: &ImportArgs, file: &Path) -> Self {
+        let name = if file.as_os_str() == "-" { "stdin".to_owned() } else { file.display().to_string() };
         Self {
-            name: if args.file.as_os_str() == "-" {
-                "stdin".to_owned()
-            } else {
-                args.file.display().to_string()
-            },
+            origin: if args.files.len() > 1 { format!("{name}, ") } else { String::new() },
+            name,
             prunes: args.prune,
             indexes_lists: args.indexed_lists,
             document: args.document,
@@ -123,15 +127,16 @@ impl Contents {
     /// Reads the keys with a prefix from a file, or from stdin if its name is "-".
     pub(super) fn read(
         &mut self,
-        args: &ImportArgs,
+        file: &Path,
+        format: Option<ImportFormat>,
         keys: &Keys,
         prefix: Option<&[u8]>,
     ) -> Result<(), Failure> {
-        let path = Some(args.file.as_path()).filter(|path| path.as_os_str() != "-");
+        let path = Some(file).filter(|path| path.as_os_str() != "-");
         let unreadable = |error: io::Error| self.failure(error.into());
         let input = open(path, keys).map_err(unreadable)?;
 
-        if args.format.map_or_else(|| is_backup(&input.head), |format| format == ImportFormat::Backup) {
+        if format.map_or_else(|| is_backup(&input.head), |format| format == ImportFormat::Backup) {
             if let Some(path) = path.filter(|path| path.is_file() && !input.is_packed) {
                 return self.read_backup(path);
             }
@@ -139,8 +144,7 @@ impl Contents {
             return self.read_backup(&path_of(&copy));
         }
         let reader = TextReader::new(input.into_reader());
-        self.parse(reader, args.format, Named::of(&args.file), prefix)
-            .map_err(|invalid| self.failure(invalid))
+        self.parse(reader, format, Named::of(file), prefix).map_err(|invalid| self.failure(invalid))
     }
 
     /// The failure for a problem with this file.
@@ -212,10 +216,14 @@ impl Contents {
     /// Adds a record with an empty value in place of a null.
     pub(super) fn add_null(&mut self, line: usize, key: Vec<u8>) -> Result<(), Invalid> {
         if key.starts_with(&self.prefix) && !self.excludes(&key) {
-            self.nulls
-                .push(format!("warning: line {line}: {}: null is stored as an empty value", quote_key(&key)));
+            let warning = self.warning(line, &key, "null is stored as an empty value");
+            self.nulls.insert(key.clone().into(), warning);
         }
         self.add(line, key, Vec::new())
+    }
+
+    pub(super) fn warning(&self, line: usize, key: &[u8], what: &str) -> String {
+        format!("warning: {}line {line}: {}: {what}", self.origin, quote_key(key))
     }
 
     /// The limit for a part of the file.

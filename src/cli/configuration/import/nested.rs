@@ -107,7 +107,7 @@ fn add_folder(
         let is_excluded = contents.excludes(&key);
         let mut warn = |what: &str| {
             if !is_excluded {
-                warnings.push(format!("warning: line {line}: {}: {what}", quote_key(&key)));
+                warnings.push(contents.warning(line, &key, what));
             }
         };
         if name.is_empty() {
@@ -144,6 +144,7 @@ fn add_folder(
                 continue;
             }
             Node::List(items) if contents.indexes_lists && !items.is_empty() => {
+                contents.lists.push(key.clone());
                 let items = items.into_iter().enumerate();
                 let members = items.map(|(index, value)| Member { name: index.to_string(), line, value });
                 add_folder(&[&key[..], b"/"].concat(), members.collect(), contents, warnings)?;
@@ -237,7 +238,7 @@ mod tests {
                 add_folder(b"", members, &mut contents, &mut warnings)
                     .map_err(|invalid| invalid.why)
                     .unwrap();
-                assert_eq!([warnings, contents.nulls].concat(), [""; 0]);
+                assert_eq!([warnings, contents.nulls.into_values().collect()].concat(), [""; 0]);
                 let imported = contents.records.iter().map(|(key, record)| (&key[..], &record.value[..]));
                 assert!(imported.eq(pairs.iter().map(|(key, value)| (key.as_bytes(), value.as_bytes()))));
             }

@@ -19,7 +19,7 @@ use crate::cli::exit::Failure;
 pub(super) const FEW_KEYS: usize = 128;
 
 /// How many single keys are read concurrently.
-const CONCURRENT_READS: usize = 32;
+pub(super) const CONCURRENT_READS: usize = 32;
 
 /// What an import does to a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -68,12 +68,18 @@ impl Change {
 pub(super) struct Plan {
     /// In key order, but with the removals last: an interrupted import should leave too many keys rather than too few.
     pub(super) changes: Vec<Change>,
+    /// The changes, divided into requests.
+    pub(super) batches: Vec<Vec<Change>>,
+    /// The schema to set, in the only batch.
+    pub(super) schema: Option<v1::Schema>,
+    /// The present values of the keys that are changed or removed, if they were asked for.
+    pub(super) old_values: Option<BTreeMap<Bytes, Bytes>>,
     pub(super) unchanged: usize,
     /// The revision that was compared.
     pub(super) revision: u64,
     /// More conditions, for a plan that fits one transaction. Otherwise its own writes would violate them.
     pub(super) guards: Vec<v1::Compare>,
-    /// Whether the plan must take one transaction, even if the server has a lower limit than the default.
+    /// Whether the batches must stay whole, even if the server has a lower limit than the default.
     pub(super) is_indivisible: bool,
     /// The records that are left out because their deadline has passed.
     pub(super) expired: Vec<Bytes>,
@@ -95,22 +101,56 @@ pub(super) struct Plan {
 
 impl Plan {
     /// Compares the records with the store. If `contents` prunes, the other keys with its prefix are to be removed.
-    pub(super) async fn new(client: &Client, contents: &Contents) -> Result<Self, Failure> {
-        if contents.records.is_empty() {
+    pub(super) async fn new(
+        client: &Client,
+        contents: &Contents,
+        keeps_values: bool,
+    ) -> Result<Self, Failure> {
+        if contents.records.is_empty() && contents.absent.is_empty() {
             return Ok(Self::default());
         }
         let revision = check_limits(client, contents).await?;
-        Ok(Self { revision, ..Self::at_revision(client, contents, revision).await? })
+        let empty = || Self { revision, old_values: keeps_values.then(BTreeMap::new), ..Self::default() };
+        let mut plan = Self::at_revision(client, contents, empty).await?;
+        if !contents.prunes {
+            plan.remove_absent(client, contents).await?;
+        }
+        plan.changes.sort_by_key(|change| (change.action == Action::Remove, change.key.clone()));
+        Ok(plan)
     }
 
-    async fn at_revision(client: &Client, contents: &Contents, revision: u64) -> Result<Self, Failure> {
+    /// Plans to remove the keys and folders that are null under a schema.
+    async fn remove_absent(&mut self, client: &Client, contents: &Contents) -> Result<(), Error> {
+        let revision = self.revision;
+        let read =
+            |name| async move { Ok::<_, Error>((name, client.list(name).at_revision(revision).await?)) };
+        let mut lists = stream::iter(&contents.absent).map(read).buffer_unordered(CONCURRENT_READS);
+        let mut found = BTreeMap::new();
+        while let Some((name, entries)) = lists.try_next().await? {
+            let is_absent = |entry: &Entry| {
+                let key = entry.key();
+                let is_kept = contents.records.contains_key(key) || contents.excludes(key);
+                key.get(name.len()).is_none_or(|next| *next == b'/') && !is_kept
+            };
+            found.extend(entries.into_iter().filter(is_absent).map(|entry| (entry.key().to_vec(), entry)));
+        }
+        found.values().for_each(|entry| self.remove(entry));
+        Ok(())
+    }
+
+    async fn at_revision(
+        client: &Client,
+        contents: &Contents,
+        empty: impl Fn() -> Self,
+    ) -> Result<Self, Failure> {
+        let revision = empty().revision;
         if contents.prunes {
             let stored = client.list(&contents.prefix).at_revision(revision);
-            return Ok(Self::compare(client, contents, stored).await?);
+            return Ok(empty().compare(client, contents, stored).await?);
         }
         if contents.records.len() > FEW_KEYS {
             let stored = client.list(contents.common_prefix()).at_revision(revision);
-            match Self::compare(client, contents, stored).await {
+            match empty().compare(client, contents, stored).await {
                 // The user may have permissions for several prefixes, but not for their common prefix.
                 Err(Error::Denied(_)) => {}
                 plan => return Ok(plan?),
@@ -118,16 +158,17 @@ impl Plan {
         }
         let reads = contents.records.keys().map(|key| client.get(key).at_revision(revision).into_future());
         let stored = stream::iter(reads).buffer_unordered(CONCURRENT_READS);
-        Ok(Self::compare(client, contents, stored.filter_map(|read| ready(read.transpose()))).await?)
+        Ok(empty().compare(client, contents, stored.filter_map(|read| ready(read.transpose()))).await?)
     }
 
     /// Compares the records with `stored`, which has at least all of their keys that exist, in any order.
     async fn compare(
+        self,
         client: &Client,
         contents: &Contents,
         mut stored: impl Stream<Item = Result<Entry, Error>> + Unpin,
     ) -> Result<Self, Error> {
-        let mut plan = Self::default();
+        let mut plan = self;
         let lifetimes = Lifetimes::new(client);
         let mut missing = BTreeMap::new();
         for (key, record) in &contents.records {
@@ -160,10 +201,7 @@ impl Plan {
                     || contents.records.contains_key(key) => {}
                 None if contents.excludes(key) => plan.kept_excluded.push(Bytes::copy_from_slice(key)),
                 None if entry.lease().is_some() => plan.kept_leased.push(Bytes::copy_from_slice(key)),
-                None => {
-                    plan.count_replaced(key, entry.value());
-                    plan.changes.push(Change::removal(Bytes::copy_from_slice(key), entry.revision()));
-                }
+                None => plan.remove(&entry),
             }
         }
 
@@ -190,7 +228,6 @@ impl Plan {
             plan.ttl_writes += usize::from(change.expires.is_some());
             change.source = Some(Box::new(Change::removal(key, compared_revision)));
         }
-        changes.sort_by_key(|change| (change.action == Action::Remove, change.key.clone()));
         Ok(Self { changes, ..plan })
     }
 
@@ -205,7 +242,16 @@ impl Plan {
         self.push(Action::Change, stored.key(), wanted, stored.revision());
     }
 
-    const fn count_replaced(&mut self, key: &[u8], value: &[u8]) {
+    fn remove(&mut self, stored: &Entry) {
+        self.ttl_writes += usize::from(stored.lease().is_some());
+        self.count_replaced(stored.key(), stored.value());
+        self.changes.push(Change::removal(Bytes::copy_from_slice(stored.key()), stored.revision()));
+    }
+
+    fn count_replaced(&mut self, key: &[u8], value: &[u8]) {
+        if let Some(values) = &mut self.old_values {
+            values.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
+        }
         self.replaced.keys += 1;
         self.replaced.bytes += (key.len() + value.len()) as u64;
     }

@@ -2,13 +2,16 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use lograft_client::v1;
 use serde::Serialize;
 use serde_json::json;
 
-use super::apply::{Applied, batches};
+use super::Preview;
+use super::apply::Applied;
 use super::plan::{Action, Change, Plan, count};
 use crate::cli::args::Format;
-use crate::cli::render::{line, line_with, table};
+use crate::cli::render::history::{key_diff, version_of};
+use crate::cli::render::{cell, line, line_with, table};
 use crate::cli::terminal::output::visible;
 
 /// The numbers of keys, as in the JSON documents.
@@ -34,6 +37,10 @@ struct ChangeDoc<'a> {
     action: Action,
     #[serde(flatten)]
     key: KeyDoc<'a>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    before: Option<v1::KeyVersion>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    after: Option<v1::KeyVersion>,
 }
 
 #[derive(Serialize)]
@@ -43,44 +50,57 @@ enum KeyDoc<'a> {
     Key64(String),
 }
 
-fn documents(changes: &[Change]) -> Vec<ChangeDoc<'_>> {
-    let documents = changes.iter().flat_map(Change::writes).map(|Change { action, key, .. }| ChangeDoc {
-        action: *action,
-        key: str::from_utf8(key).map_or_else(|_| KeyDoc::Key64(STANDARD.encode(key)), KeyDoc::Key),
+fn documents<'a>(plan: &Plan, changes: &'a [Change]) -> Vec<ChangeDoc<'a>> {
+    let documents = changes.iter().flat_map(Change::writes).map(|change| {
+        let Change { action, key, .. } = change;
+        let key = str::from_utf8(key).map_or_else(|_| KeyDoc::Key64(STANDARD.encode(key)), KeyDoc::Key);
+        let [before, after] = values(plan, change).unwrap_or_default();
+        ChangeDoc { action: *action, key, before, after }
     });
     documents.collect()
+}
+
+/// Returns the value before and after a change, if the plan is to show them.
+fn values(plan: &Plan, change: &Change) -> Option<[Option<v1::KeyVersion>; 2]> {
+    let before = plan.old_values.as_ref()?.get(&change.key);
+    let after = (change.action != Action::Remove).then_some(&change.value);
+    Some([before, after].map(|value| value.map(|value| version_of(value))))
 }
 
 /// How many changes a plan shows, unless it is a dry run.
 const PREVIEW_CHANGES: usize = 20;
 
 /// Renders the plan of an `operation`: the keys that would be written, then a summary.
-pub(super) fn plan(format: Format, plan: &Plan, operation: &str, is_dry_run: bool) -> String {
+pub(super) fn plan(format: Format, plan: &Plan, operation: &str, preview: Preview) -> String {
     #[derive(Serialize)]
     struct PlanDoc<'a> {
         #[serde(flatten)]
         counts: Counts,
         atomic: bool,
         undoable: bool,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        schema: Option<&'a str>,
         keys: Vec<ChangeDoc<'a>>,
     }
     let counts = Counts::new(&plan.changes, plan.unchanged);
-    let transactions = batches(&plan.changes).len();
+    let transactions = plan.batches.len();
+    let schema = plan.schema.as_ref().map(|schema| &*schema.prefix);
     if format == Format::Json {
         return line(&PlanDoc {
             counts,
             atomic: transactions <= 1,
             undoable: !plan.irreversible && plan.ttl_writes == 0,
-            keys: documents(&plan.changes),
+            schema,
+            keys: documents(plan, &plan.changes),
         });
     }
-    let (title, shown) = if is_dry_run {
+    let (title, shown) = if preview.dry_run {
         ("dry run", plan.changes.len())
     } else {
         ("plan", plan.changes.len().min(PREVIEW_CHANGES))
     };
     let more = if shown < plan.changes.len() { "… --dry-run lists all keys\n" } else { "" };
-    let keys = keys(format, &plan.changes[..shown], |action| match action {
+    let keys = keys(format, plan, &plan.changes[..shown], |action| match action {
         Action::Add => "add",
         Action::Change => "change",
         Action::Remove => "remove",
@@ -90,8 +110,9 @@ pub(super) fn plan(format: Format, plan: &Plan, operation: &str, is_dry_run: boo
         0 | 1 => String::new(),
         _ => format!("the {operation} is not atomic: it takes {transactions} transactions\n"),
     };
+    let schema = schema.map_or(String::new(), |prefix| format!("schema  {}\n", cell(prefix.as_bytes())));
     format!(
-        "{keys}{more}{title}: {added} to add, {changed} to change, {unchanged} unchanged, {removed} to remove\n{atomicity}"
+        "{keys}{more}{schema}{title}: {added} to add, {changed} to change, {unchanged} unchanged, {removed} to remove\n{atomicity}"
     )
 }
 
@@ -100,16 +121,22 @@ pub(super) fn outcome(format: Format, plan: &Plan, applied: &Applied, undo_comma
     let counts = Counts::new(&applied.written, plan.unchanged);
     let complete = applied.failure.is_none();
     if format == Format::Json {
-        let skipped = documents(&applied.conflicts);
+        let skipped = documents(plan, &applied.conflicts);
         return line_with(
             &counts,
             json!({"skipped": skipped, "complete": complete, "undo_command": undo_command}),
         );
     }
+    if applied.is_refused && applied.written.is_empty() {
+        return String::new();
+    }
     let Counts { added, changed, unchanged, removed } = counts;
-    let mut text = keys(format, &applied.conflicts, |_| "skip");
+    let mut text = keys(format, plan, &applied.conflicts, |_| "skip");
     text += if complete { "done" } else { "incomplete" };
     text += &format!(": {added} added, {changed} changed, {unchanged} unchanged, {removed} removed");
+    if complete && plan.schema.is_some() {
+        text += ", schema set";
+    }
     if !applied.conflicts.is_empty() {
         text += &format!(", {} skipped (changed meanwhile)", applied.conflicts.len());
     }
@@ -118,13 +145,19 @@ pub(super) fn outcome(format: Format, plan: &Plan, applied: &Applied, undo_comma
 }
 
 /// Renders keys with their actions; empty if there are none.
-fn keys(format: Format, changes: &[Change], label: fn(Action) -> &'static str) -> String {
-    let rows = changes
-        .iter()
-        .flat_map(Change::writes)
-        .map(|change| [label(change.action).to_owned(), visible(&String::from_utf8_lossy(&change.key), "")]);
+fn keys(format: Format, plan: &Plan, changes: &[Change], label: fn(Action) -> &'static str) -> String {
+    let rows = changes.iter().flat_map(Change::writes).map(|change| {
+        let diff = values(plan, change).map(|[before, after]| key_diff(before.as_ref(), after.as_ref()));
+        [label(change.action).to_owned(), cell(&change.key), diff.unwrap_or_default()]
+    });
     if format == Format::Table && !changes.is_empty() {
-        return table(&["ACTION", "KEY"], rows);
+        let columns = if plan.old_values.is_some() { 3 } else { 2 };
+        let cells = |row: [String; 3]| {
+            Vec::from_iter(row[..columns].iter().map(|text| visible(text.trim_end_matches('\n'), "\n")))
+        };
+        return table(&["ACTION", "KEY", "DIFF"][..columns], rows.map(cells));
     }
-    rows.map(|[action, key]| format!("{action:<6}  {key}\n")).collect()
+    let indented =
+        |diff: &str| diff.split_terminator('\n').map(|line| format!("    {line}\n")).collect::<String>();
+    rows.map(|[action, key, diff]| format!("{action:<6}  {key}\n{}", indented(&diff))).collect()
 }

@@ -16,7 +16,7 @@ use crate::cli::subcommands::client;
 const QUIET_PERIOD: Duration = Duration::from_millis(200);
 
 pub(super) async fn follow(args: &WatchArgs, prefix: Bytes) -> Result<(), Failure> {
-    let mut request = client(&args.client)?.mirror(prefix);
+    let mut request = client(&args.client)?.mirror(prefix).overrides(&args.overrides);
     if let Some(path) = &args.mirror_file {
         request = request.file(path);
     }

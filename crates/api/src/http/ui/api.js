@@ -3,7 +3,7 @@
 // Views poll rather than hold streams open, because a browser allows only six HTTP/1.1 connections for all of its tabs.
 // The token is kept until the tab is closed. It is sent in a header rather than a cookie, so other sites cannot use it.
 
-import { bytesToKey, keyOf, percentEncode, valueOf } from "./format.js";
+import { bytesToKey, keyOf, percentEncode, textToKey, valueOf } from "./format.js";
 
 const TOKEN = "lograft-token";
 
@@ -146,14 +146,14 @@ export const conditionalSet = (key, value, revision, ttl_ms, keep_lease = revisi
 });
 
 /** Executes `conditionalSet`, and returns the new revision, or 0 if the condition did not hold. */
-export async function writeKey(key, value, revision, ttl_ms, keep_lease = revision > 0) {
+export async function writeKey(key, value, revision, { ttl_ms, keep_lease = revision > 0, message } = {}) {
   // A path is preferred, because the largest values do not fit into a transaction as base64.
   if (!keyPath(key)) {
-    const { succeeded, header } = await txn(conditionalSet(key, value, revision, ttl_ms, keep_lease));
+    const { succeeded, header } = await txn({ ...conditionalSet(key, value, revision, ttl_ms, keep_lease), message });
     return succeeded ? header.revision : 0;
   }
   try {
-    const query = { if_mod_revision: revision, keep_lease, ttl_ms };
+    const query = { if_mod_revision: revision, keep_lease, ttl_ms, message: message && textToKey(message) };
     return (await send("PUT", `/v1/kv/${keyPath(key)}`, query, value)).header.revision;
   } catch (error) {
     if (error.reason === "CONDITION_FAILED") return 0;

@@ -1,6 +1,12 @@
 // Builds and updates elements. All data becomes text nodes or attribute values, and is never parsed as HTML.
 
-const flatten = (children) => children.flat(Infinity).filter((child) => child || child === 0);
+import { visible } from "./format.js";
+
+const flatten = (children) =>
+  children
+    .flat(Infinity)
+    .filter((child) => child || child === 0)
+    .map((child) => (typeof child === "string" ? visible(child) : child));
 
 function fill(element, classes, rest) {
   const attributes = rest[0]?.constructor === Object ? rest.shift() : {};

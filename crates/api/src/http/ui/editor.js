@@ -6,7 +6,7 @@
 
 import { asText, diffLines, endingName, splitLines } from "./diff.js";
 import { download, h, patch } from "./dom.js";
-import { encode, hex, sameBytes, size } from "./format.js";
+import { encode, hex, sameBytes, size, visible } from "./format.js";
 import { highlight, isJson, isYaml } from "./highlight.js";
 import { formatJson, jsonError } from "./json.js";
 import { decodeKubernetes } from "./kubernetes.js";
@@ -108,11 +108,14 @@ export function createEditor({ isWritable, fileName, onchange, onsave }) {
     const source = draftText;
     const isLong = preview(source) !== source;
     const problem = isJson(source) && jsonError(source);
-    const isDecorated = !isLong && source.length <= MAX_DECORATED_CHARS;
+    const hasHidden = visible(source) !== source;
+    const isDecorated = !isLong && !hasHidden && source.length <= MAX_DECORATED_CHARS;
     text.classList.toggle("colored", isDecorated);
     colors.replaceChildren(isDecorated ? highlight(source) : "");
     const isCompactJson = isJson(source) && !problem && !source.trim().includes("\n");
-    readable = isCompactJson ? () => formatJson(source, "  ", MAX_SHOWN_CHARS) : isLong && (() => source);
+    readable = isCompactJson
+      ? () => formatJson(source, "  ", MAX_SHOWN_CHARS)
+      : (isLong || hasHidden) && (() => source);
     const endings = [...new Set(shown.lines.map(({ ending }) => ending).filter(Boolean))].map(endingName).join(" and ");
     const validity =
       isJson(source) &&
@@ -121,6 +124,7 @@ export function createEditor({ isWritable, fileName, onchange, onsave }) {
       status,
       [shown.bom ? "UTF-8 with BOM" : "UTF-8", endings, isYaml(source) && "YAML"].filter(Boolean).join(" · "),
       validity && [" · ", validity],
+      hasHidden && [" · ", h("span.error", "Has invisible characters")],
     );
     format.hidden = !isJson(source) || !isWritable;
     format.disabled = Boolean(problem);
@@ -131,7 +135,7 @@ export function createEditor({ isWritable, fileName, onchange, onsave }) {
   function drawMode() {
     reader.hidden = !(readable && isReading);
     [text.hidden, binary.hidden] = [!reader.hidden || !shown, !reader.hidden || Boolean(shown)];
-    const source = reader.hidden ? "" : readable();
+    const source = reader.hidden ? "" : visible(readable());
     const start = preview(source);
     if (start === source) reader.replaceChildren(highlight(source));
     else reader.replaceChildren(h("p.soft", "This is the start of a long value. Download it to see all of it."), start);

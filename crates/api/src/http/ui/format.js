@@ -55,6 +55,13 @@ export const showKey = (key) =>
     return letter === null || /[\p{C}\p{Z}]/u.test(letter) ? escapeBytes(bytes, "\\x") : letter;
   });
 
+/** Emoji and several scripts need the joiners, and the selectors of emoji style. */
+const HIDDEN =
+  /(?<![^\p{ASCII}\p{DI}]\ufe0f?)[\u200c\u200d]|(?<![^\p{ASCII}\p{DI}])[\ufe0e\ufe0f]|(?![\t\n\r]|\u200c|\u200d|\ufe0e|\ufe0f)[\p{Cc}\p{DI}\u2028\u2029]/gu;
+
+/** Escapes the characters that are invisible, or change the direction of text. */
+export const visible = (text) => text.replace(HIDDEN, (letter) => `\\u{${letter.codePointAt(0).toString(16)}}`);
+
 /** The inverse of `showKey`. */
 export const parseKey = (text) =>
   textToKey(text).replace(/\\(?:\\|x([0-9a-fA-F]{2}))/g, (_, digits) => (digits ? unescapeByte(digits) : "\\"));

@@ -192,7 +192,7 @@ export function timeline({ key, prefix, no_locks, title, changed, folder = "" },
   }
 
   function groupElement(group, at) {
-    const { revision, time_ms, user, changes, shown, token } = group;
+    const { revision, time_ms, user, message, changes, shown, token } = group;
     const hidden = changes.length - shown;
     const more =
       (hidden > 0 || token) &&
@@ -204,7 +204,12 @@ export function timeline({ key, prefix, no_locks, title, changed, folder = "" },
       { "data-key": revision },
       h("div.revision-when", time(time_ms), h("small", `Revision ${count(revision)}`)),
       h("div.revision-user", user && [h("span.soft", "by "), user]),
-      h("div.revision-changes", h("ul", changes.slice(0, shown).map(changeElement)), more),
+      h(
+        "div.revision-changes",
+        message && h("p.revision-message", message),
+        h("ul", changes.slice(0, shown).map(changeElement)),
+        more,
+      ),
       h("div.revision-action", actionFor(group, at === 0)),
     );
   }

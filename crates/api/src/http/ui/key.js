@@ -50,8 +50,9 @@ function jsonWarning(old, value) {
  */
 function saveDialog(key, base, value, saved) {
   const dialog = openDialog("Save these changes?", { isWide: true });
+  const why = h("input", { type: "text", maxlength: 1024, autocomplete: "off" });
   const attempt = (expected) => async () => {
-    const revision = await writeKey(key, value, expected?.mod_revision ?? 0);
+    const revision = await writeKey(key, value, expected?.mod_revision ?? 0, { message: why.value || undefined });
     if (revision) return saved(revision);
     const theirs = await readKey(key, dialog.signal);
     // An earlier attempt may have been applied, although its response was lost.
@@ -76,7 +77,7 @@ function saveDialog(key, base, value, saved) {
     if (current?.mod_revision !== base.mod_revision) return conflict(current);
     const warning = jsonWarning(base.value, value);
     return {
-      body: [h("code.key", showKey(key)), warning, diffView(base.value, value)],
+      body: [h("code.key", showKey(key)), warning, diffView(base.value, value), h("label.field", "Message", why)],
       cancel: "Keep editing",
       actions: [{ run: attempt(base), ...(warning ? { label: "Save anyway", tone: "danger" } : { label: "Save" }) }],
     };
@@ -165,6 +166,7 @@ export function keyPane(key, { element, changed, signal }) {
       ["Revision", count(base.mod_revision)],
       ["Created at revision", count(base.create_revision)],
       change && ["Modified", [time(change.time_ms), change.user && ` by ${change.user}`]],
+      change?.message && ["Message", change.message],
       expiry?.ttl_ms && ["Time left", timeLeft(expiry)],
       base.lease && ["Lease", h("a", { href: href("locks", "", { lease: base.lease }) }, base.lease)],
     ];
@@ -247,7 +249,7 @@ export function newKeyPane(source, isCopy, { element, changed, signal }) {
         throw new Error(`you may only write keys that start with ${session.me.write.map(showKey).join(" or ")}`);
       const ttlMs = parseDuration(ttl.value);
       if (needsTtl && !ttlMs) throw new Error("the copy of a key with a lease would be permanent: enter a TTL");
-      const isCreated = await writeKey(key, value, 0, ttlMs || undefined);
+      const isCreated = await writeKey(key, value, 0, { ttl_ms: ttlMs || undefined });
       if (!isCreated) throw new Error("a key with this name exists: choose another name");
       editor.load(value);
       toast(`Created ${showKey(key)}`);

@@ -10,6 +10,7 @@ import {
   sameBytes,
   showKey,
   size,
+  textToKey,
   valueOf,
 } from "./format.js";
 import { parseFile } from "./import-file.js";
@@ -185,7 +186,7 @@ async function apply(changes, now, dialog) {
     try {
       const results =
         sets.length === 1
-          ? [await writeKey(...sets[0])]
+          ? [await writeKey(...sets[0].slice(0, 3), { ttl_ms: sets[0][3], keep_lease: false })]
           : (await txn({ success: sets.map((set) => ({ txn: conditionalSet(...set) })) })).results.map(
               (result) => result.txn.succeeded,
             );
@@ -198,6 +199,17 @@ async function apply(changes, now, dialog) {
   return conflicts;
 }
 
+/** Returns those of the keys with a prefix to which a schema applies. */
+async function underSchemas(keys, prefix, signal) {
+  const prefixes = [];
+  for (let page; keys.length && page?.more !== false; ) {
+    const start_after = page && textToKey(page.schemas.at(-1).prefix);
+    page = await get("/v1/schemas", { prefix, start_after }, signal);
+    prefixes.push(...page.schemas.flatMap((schema) => [schema.prefix, schema.overrides ?? schema.prefix]).map(textToKey));
+  }
+  return new Set(keys.filter((key) => key.startsWith(prefix) && prefixes.some((own) => key.startsWith(own))));
+}
+
 export function importDialog(prefix, changed) {
   const dialog = openDialog("Import keys");
   const chooser = h("input", { type: "file" });
@@ -208,8 +220,10 @@ export function importDialog(prefix, changed) {
     if (file.size > MAX_FILE_BYTES)
       throw new Error(`the file is larger than ${size(MAX_FILE_BYTES)}: use \`lograft import\``);
     const { records: all, nulls } = parseFile(new Uint8Array(await file.arrayBuffer()));
-    const pairs = all.filter(([key]) => key.startsWith(prefix));
-    const emptied = nulls.filter((key) => key.startsWith(prefix)).map((key) => ({ key }));
+    const absent = await underSchemas(nulls, prefix, dialog.signal);
+    const pairs = all.filter(([key]) => key.startsWith(prefix) && !absent.has(key));
+    const emptied = nulls.filter((key) => key.startsWith(prefix) && !absent.has(key)).map((key) => ({ key }));
+    const outside = all.length - pairs.length - absent.size;
     const now = await readClock(dialog.signal);
     const { changes, expired } = await plan(pairs, prefix, now, dialog);
     const unchanged = pairs.length - changes.length - expired.length;
@@ -232,10 +246,11 @@ export function importDialog(prefix, changed) {
         h("p", `${count(added)} to add, ${count(changes.length - added)} to change, ${count(unchanged)} unchanged.`),
         omittedList(expired, "whose deadline has passed"),
         emptied.length > 0 && [notice("warning", "A null is stored as an empty value."), keyList(emptied)],
-        all.length > pairs.length &&
+        omittedList([...absent], "whose value is null under a schema"),
+        outside > 0 &&
           notice(
             "warning",
-            `${plural(all.length - pairs.length, "key")} of the file will be skipped, because only keys that start with `,
+            `${plural(outside, "key")} of the file will be skipped, because only keys that start with `,
             h("code.key", showKey(prefix)),
             " are imported.",
           ),

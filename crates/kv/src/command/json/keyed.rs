@@ -15,10 +15,12 @@ use serde_json::ser::Formatter;
 
 use super::raw::{self, RawValues};
 use super::{malformed, with_request_id, with_user};
+use crate::command::annotation::{Annotation, Check};
 use crate::command::selection::{KeyRange, Revisions, Selection, Sort};
 use crate::command::txn::{Compare, CompareTarget, Op, Operand, Ordering, Txn};
 use crate::command::{Command, CommandError, UserRef};
 use crate::leases::types::Attachment;
+use crate::schemas::Schema;
 use crate::text::{Base64, Form};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -102,6 +104,12 @@ pub(super) struct Fields<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     if_lease: Option<LeaseId>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    message: Option<Box<str>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    schema: Option<Box<Schema>>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    brief: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
     request_id: Option<Cow<'a, str>>,
     // The rest may differ between retries; see `request_id_suffix`.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -110,6 +118,8 @@ pub(super) struct Fields<'a> {
     user: Option<Cow<'a, UserRef>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     large: Option<usize>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    checked: Option<Box<Check>>,
 }
 
 #[derive(Default, PartialEq, Serialize, Deserialize)]
@@ -199,6 +209,14 @@ impl<'a> Fields<'a> {
                 self.set_command(command, raw);
                 self.request_id = Some(Cow::Borrowed(&request_id.id));
                 self.issued_revision = request_id.issued;
+            }
+            Command::Annotated(annotation, command) => {
+                self.set_command(command, raw);
+                let Annotation { message, schema, is_brief, check } = &**annotation;
+                self.message = (!message.is_empty()).then(|| message.as_str().into());
+                self.schema = schema.clone().map(Box::new);
+                self.brief = *is_brief;
+                self.checked = check.map(Box::new);
             }
             Command::Set { key, value, if_mod_revision } => {
                 self.set_key(Name::Set, key);
@@ -305,6 +323,12 @@ impl<'a> Fields<'a> {
                 return Err(malformed("an operation outside a TXN"));
             }
         };
+        let command = command.annotated(Annotation {
+            message: self.message.take().unwrap_or_default().into(),
+            schema: self.schema.take().map(|schema| *schema),
+            is_brief: take(&mut self.brief),
+            check: self.checked.take().map(|check| *check),
+        });
         let id = self.request_id.take().map(Cow::into_owned);
         let command = with_request_id(command, id, self.issued_revision.take())?;
         let command = with_user(command, self.user.take().map(Cow::into_owned))?;

@@ -72,6 +72,7 @@ impl Keyless {
             Command::Set { .. }
             | Command::Delete { .. }
             | Command::Txn(_)
+            | Command::Annotated(..)
             | Command::Idempotent(..)
             | Command::Authenticated(..) => return None,
             Command::Noop => Self::Noop {},

@@ -7,6 +7,23 @@ use crate::map::key::{Key, SearchKey};
 use crate::map::repack::{RepackPause, Step};
 use crate::map::stored_value::StoredValue;
 
+impl<V> OrderedMap<V> {
+    /// Returns the value of a key, unless a clone shares it. Its revision and size must not change.
+    pub(crate) fn get_unshared(&mut self, key: &[u8]) -> Option<&mut V> {
+        let key = SearchKey::new(key);
+        let mut node = &mut self.root;
+        loop {
+            match Arc::get_mut(node)? {
+                Node::Inner(children) => {
+                    let at = child_index(children, &key);
+                    node = &mut children[at].1.node;
+                }
+                Node::Leaf(pairs) => return find(pairs, &key).ok().map(|at| &mut pairs[at].1),
+            }
+        }
+    }
+}
+
 impl OrderedMap<StoredValue> {
     /// Repacks the pairs from the key `next` on, and advances `next` to where the following step continues.
     pub(crate) fn repack(&mut self, next: &mut Vec<u8>, step: &mut Step) -> Result<(), RepackPause> {

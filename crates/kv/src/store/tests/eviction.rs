@@ -120,6 +120,40 @@ fn revisions_are_kept_for_ten_minutes_and_then_within_the_lower_limit() {
 }
 
 #[test]
+fn a_setting_keeps_its_history_beside_a_busy_folder_at_any_level() {
+    for (setting, busy) in [
+        ("team-a/limit", "team-b/N"),
+        ("prod/config/limit", "prod/workers/N"),
+        ("prod/config/limit", "prod/workers/N/beat"),
+        ("prod/config/limit", "prod/N"),
+        ("prod/limit", "prod/workers/N"),
+        ("/eu/prod/config/limit", "/eu/prod/workers/N"),
+        ("config:limit", "session:N"),
+    ] {
+        let mut store = Store::new();
+        store.run(&Command::Upgrade { feature_level: lograft_types::level::CURRENT });
+        store.run(&Command::LimitHistory { limit_bytes: 256 << 10 });
+        let mut revisions = Vec::new();
+        for round in 0..10 {
+            revisions.push(store.run(&set(setting, &round.to_string())).revision);
+            set_all(
+                &mut store,
+                (0..500).map(|number| busy.replace('N', &(number % 400).to_string())),
+                "x",
+                1,
+            );
+        }
+        assert!(store.history_status().floor > Revision::new(2000), "{busy} should have lost changes");
+        let store = reloaded(&store);
+        for (round, revision) in revisions.into_iter().enumerate() {
+            let value =
+                store.get_at(setting.as_bytes(), revision).map(|old| old.unwrap().to_versioned().value);
+            assert_eq!(value, Ok(round.to_string().into()), "{setting} beside {busy}");
+        }
+    }
+}
+
+#[test]
 fn a_flood_of_large_values_evicts_only_its_own_oldest_values() {
     let mut store = with_quiet_key("old");
     churn(&mut store, "warm", 100);

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use lograft_types::mismatch::{Json, Mismatch};
+use crate::mismatch::{Json, Mismatch};
 use serde::de::value::{MapDeserializer, SeqDeserializer};
 use serde::de::{Deserializer, Error as _, IgnoredAny, IntoDeserializer, Visitor};
 use serde_json::Value;
@@ -65,7 +65,7 @@ impl Document {
     }
 
     /// Returns the members of a folder whose names count from 0 without a gap, in that order.
-    fn indexed_items(&self) -> Option<Vec<&Self>> {
+    pub fn indexed_items(&self) -> Option<Vec<&Self>> {
         let Self::Folder(members) = self else { return None };
         (0..members.len()).map(|index| members.get(&index.to_string())).collect()
     }
@@ -241,6 +241,12 @@ impl<'de> Deserializer<'de> for &Document {
         variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Mismatch> {
+        // A variant may be named like a number.
+        if let Document::Value(name) = self
+            && variants.contains(&name.as_str())
+        {
+            return visitor.visit_enum(name.as_str().into_deserializer());
+        }
         let value: Value = self.to_json().parse().map_err(Mismatch::custom)?;
         let Value::String(text) = &value else {
             return value.deserialize_enum(name, variants, visitor).map_err(Mismatch::custom);

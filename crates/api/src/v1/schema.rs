@@ -1,0 +1,61 @@
+//! Schemas, and changes of many keys.
+
+use lograft_kv::Schema;
+use lograft_proto::v1;
+use lograft_service::{Apply, Error, KeyChange};
+use lograft_types::Revision;
+
+use super::{bound, either, header, request_id, txn};
+use crate::call::Call;
+
+impl Call {
+    pub(crate) async fn apply(self, apply: v1::ApplyRequest) -> Result<v1::ApplyResponse, Error> {
+        let schema = match (apply.set_schema, apply.delete_schema) {
+            (None, prefix) => (!prefix.is_empty()).then(|| Schema { prefix, ..Schema::default() }),
+            (Some(set), _) if set.json.is_empty() => return Err(Error::invalid("the schema is empty")),
+            (Some(v1::Schema { prefix, json, overrides }), deleted) if deleted.is_empty() => {
+                Some(Schema { prefix, overrides, json })
+            }
+            (Some(_), _) => {
+                return Err(Error::invalid("set_schema and delete_schema are both given: give one of them"));
+            }
+        };
+        let request = Apply {
+            changes: apply.changes.into_iter().map(key_change).collect::<Result<_, _>>()?,
+            compare: apply.compare.into_iter().map(txn::compare).collect::<Result<_, _>>()?,
+            schema,
+            message: apply.message,
+            dry_run: apply.dry_run,
+            request_id: request_id(apply.request_id, apply.issued_revision),
+        };
+        let reply = self.service().apply(&self.context, request).await?;
+        Ok(v1::ApplyResponse { header: header(reply.header), succeeded: reply.value })
+    }
+
+    pub(crate) async fn schemas(self, list: v1::SchemasRequest) -> Result<v1::SchemasResponse, Error> {
+        let prefix = bound("prefix", (list.prefix, list.prefix_bytes), self.limits())?;
+        let reply = self.service().schemas(&self.context, prefix, &list.start_after).await?;
+        let schemas = reply.value.items.iter().map(|schema| {
+            let Schema { prefix, overrides, json } = Schema::clone(schema);
+            v1::Schema { prefix, json, overrides }
+        });
+        Ok(v1::SchemasResponse {
+            header: header(reply.header),
+            schemas: schemas.collect(),
+            more: reply.value.more,
+        })
+    }
+}
+
+fn key_change(change: v1::KeyChange) -> Result<KeyChange, Error> {
+    let value = either("value", (change.value, change.value_bytes))?;
+    if change.delete && (!value.is_empty() || change.ttl_ms.is_some()) {
+        return Err(Error::invalid("a change with delete has a value or a TTL: give one of them"));
+    }
+    Ok(KeyChange {
+        key: either("key", (change.key, change.key_bytes))?,
+        value: (!change.delete).then_some(value),
+        ttl_ms: change.ttl_ms,
+        if_mod_revision: change.if_mod_revision.map(Revision::new),
+    })
+}

@@ -1,0 +1,74 @@
+//! What a write can carry besides its keys.
+
+use std::mem::replace;
+
+use lograft_types::Revision;
+use serde::{Deserialize, Serialize};
+
+use super::Command;
+use crate::schemas::Schema;
+
+/// The additions to a Set, a Delete or a transaction.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Annotation {
+    /// Why the change is made, for the history; empty if there is no message.
+    pub message: String,
+    /// The schema to set or delete, if the transaction succeeds.
+    pub schema: Option<Schema>,
+    /// Whether a transaction omits the results of its operations, so that it can be retried however many it has.
+    pub is_brief: bool,
+    /// Shows that the result was validated. It may differ between retries.
+    pub check: Option<Check>,
+}
+
+/// The facts under which the result of a write was found to fit its schemas; see [`Store::rehearse`](crate::Store).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Check {
+    pub(crate) revision: Revision,
+    /// A hash of the schemas, and of the branches that a transaction takes.
+    pub(crate) digest: u64,
+}
+
+impl Annotation {
+    pub(super) fn size_bytes(&self) -> usize {
+        self.message.len() + self.schema.as_ref().map_or(0, Schema::size_bytes)
+    }
+}
+
+impl Command {
+    /// Adds an annotation to a bare Set, Delete or transaction, unless it is empty.
+    #[must_use]
+    pub fn annotated(self, annotation: Annotation) -> Self {
+        if annotation == Annotation::default() {
+            self
+        } else {
+            Self::Annotated(Box::new(annotation), Box::new(self))
+        }
+    }
+
+    /// The command's annotation.
+    pub fn annotation(&self) -> Option<&Annotation> {
+        if let Self::Authenticated(_, command) | Self::Idempotent(_, command) = self {
+            return command.annotation();
+        }
+        if let Self::Annotated(annotation, _) = self { Some(annotation) } else { None }
+    }
+
+    /// The schema that the command sets or deletes.
+    pub fn schema(&self) -> Option<&Schema> {
+        self.annotation()?.schema.as_ref()
+    }
+
+    /// Replaces the check of a Set, a Delete or a transaction.
+    pub fn set_check(&mut self, check: Check) {
+        if let Self::Authenticated(_, command) | Self::Idempotent(_, command) = self {
+            command.set_check(check);
+        } else if let Self::Annotated(annotation, _) = self {
+            annotation.check = Some(check);
+        } else {
+            *self = replace(self, Self::Noop)
+                .annotated(Annotation { check: Some(check), ..Annotation::default() });
+        }
+    }
+}

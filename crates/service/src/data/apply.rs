@@ -1,0 +1,91 @@
+//! Applies many changes of keys, and that of a schema, in one revision.
+
+use bytes::Bytes;
+use lograft_kv::{
+    Annotation, Attachment, Command, Compare, CompareTarget, Effect, Op, Operand, Ordering, RequestId,
+    Schema, Txn,
+};
+use lograft_types::{MAX_APPLIED_KEYS, Reason, Revision};
+
+use super::keys::{txn_effect, with_request_id};
+use crate::{Error, Reply, RequestContext, Service, schema, validate};
+
+/// A request to change keys and a schema.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Apply {
+    /// The changes of keys.
+    pub changes: Vec<KeyChange>,
+    /// Further conditions.
+    pub compare: Vec<Compare>,
+    /// The schema to set or, without any JSON, to delete.
+    pub schema: Option<Schema>,
+    /// Why the change is made, for the history.
+    pub message: String,
+    /// Only check the conditions and the schemas, which needs no permission to write.
+    pub dry_run: bool,
+    /// The idempotency key.
+    pub request_id: Option<RequestId>,
+}
+
+/// One write of an [`Apply`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeyChange {
+    /// The key.
+    pub key: Bytes,
+    /// The new value; `None` deletes the key.
+    pub value: Option<Bytes>,
+    /// The TTL of the new value.
+    pub ttl_ms: Option<u64>,
+    /// The mod_revision that the key must have; 0 if it must not exist.
+    pub if_mod_revision: Option<Revision>,
+}
+
+impl Service {
+    /// Makes all changes, or none. Returns whether the conditions held.
+    ///
+    /// # Errors
+    /// Fails like [`Self::txn`], or if the schema is invalid.
+    pub async fn apply(&self, context: &RequestContext, request: Apply) -> Result<Reply<bool>, Error> {
+        let Apply { changes, mut compare, schema, message, dry_run, request_id } = request;
+        let max_compare = self.limits().max_txn_ops;
+        if changes.len() > MAX_APPLIED_KEYS || compare.len() > max_compare {
+            let why =
+                format!("the request may have {MAX_APPLIED_KEYS} changes and {max_compare} comparisons");
+            return Err(Error::rejected(Reason::TooManyOperations, why));
+        }
+        if changes.is_empty() && schema.is_none() {
+            return Err(Error::invalid("the request changes neither a key nor a schema"));
+        }
+        schema.as_ref().map_or(Ok(()), |schema| schema::check_shape(schema, self.limits()))?;
+
+        let mut success = Vec::new();
+        for KeyChange { key, value, ttl_ms, if_mod_revision } in changes {
+            compare.extend(if_mod_revision.map(|revision| Compare {
+                keys: CompareTarget::Key(key.clone()),
+                result: Ordering::Equal,
+                operand: Operand::ModRevision(revision),
+            }));
+            let lease = ttl_ms.map_or(Attachment::None, |ttl_ms| Attachment::Ttl { ttl_ms });
+            success.push(match value {
+                Some(_) => Op::Set { key, value, lease, prev_kv: false },
+                None => Op::Delete { key, prev_kv: false },
+            });
+        }
+        let operations = compare.len() + success.len();
+        let mut txn = Txn { compare, success, ..Txn::default() };
+        context.reservation.cover_body(validate::contents(&mut txn, operations, 0, self.limits())?)?;
+        self.limit_result(&mut txn);
+
+        let command =
+            Command::Txn(txn).annotated(Annotation { schema, is_brief: true, ..validate::message(message)? });
+        let Reply { header, value } = if dry_run {
+            self.rehearse(context, command).await?
+        } else {
+            self.write(context, with_request_id(command, request_id)?).await?
+        };
+        if let Effect::Refused(refusal) = &value {
+            return Err(self.refusal_error(refusal));
+        }
+        Ok(Reply { header, value: txn_effect(value)?.succeeded })
+    }
+}
