@@ -290,9 +290,18 @@ impl Client {
         Ok(Call::start(session.runtime, async move { Ok(client.delete_prefix(prefix).await?) }))
     }
 
-    fn set_schema(&self, py: Python<'_>, prefix: String, json: String, overrides: String) -> PyResult<Call> {
+    fn set_schema(
+        &self,
+        py: Python<'_>,
+        prefix: String,
+        json: String,
+        overrides: Option<String>,
+    ) -> PyResult<Call> {
         let session = self.session(py)?;
-        let request = session.client.set_schema(prefix, json).overrides(overrides);
+        let mut request = session.client.set_schema(prefix, json);
+        if let Some(overrides) = overrides {
+            request = request.overrides(overrides);
+        }
         Ok(Call::start(session.runtime, async move { Ok(request.await?) }))
     }
 

@@ -5,7 +5,7 @@ import datetime
 import enum
 import ipaddress
 import uuid
-from typing import Literal
+from typing import Annotated, Literal
 
 import pydantic
 import pytest
@@ -20,6 +20,17 @@ class Level(enum.IntEnum):
 
 class Database(pydantic.BaseModel):
     port: int
+
+
+class First(pydantic.BaseModel):
+    version: Literal[1]
+
+
+class Second(pydantic.BaseModel):
+    version: Literal[2]
+
+
+Versioned = Annotated[First | Second, pydantic.Field(discriminator="version")]
 
 
 @pytest.mark.parametrize(
@@ -39,6 +50,7 @@ class Database(pydantic.BaseModel):
         (tuple[int, str], {"/0": "1", "/1": "2"}, {"/0": "1"}),
         (Database | None, {"/port": "1"}, {"/host": "h"}),
         (Database | None, {"/port": "1"}, {"": "x", "/port": "1"}),
+        (Versioned, {"/version": "2"}, {"/version": "3"}),
         (dict[str, int], {"": "{}"}, {"": '{"a": 1}'}),
         (datetime.datetime, {"": "2027-01-05T10:00:00Z"}, {"": "tomorrow"}),
         (datetime.timedelta, {"": "PT5M"}, {"": "5 minutes"}),
@@ -91,6 +103,7 @@ def test_the_async_client_has_the_same(endpoint):
     async def use():
         async with lograft.AsyncClient(endpoint, timeout=TIMEOUT) as client:
             await client.set_schema("app/", "{}", overrides="canary/")
+            await client.set_schema("app/", {})
             assert await client.schemas() == [lograft.Schema("app/", {}, "canary/")]
             async with client.mirror("app/", overrides=["canary/a/"]) as mirror:
                 await mirror.wait_for(await client.set("canary/a/port", "2", message="try it"))

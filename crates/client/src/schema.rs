@@ -4,7 +4,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
 use crate::entry::owned;
-use crate::{Client, Error, RawClient, v1};
+use crate::{Client, Error, v1};
 
 impl Client {
     /// Sets the JSON Schema of a prefix that ends with a slash. From then on, a write after which the keys would not fit
@@ -19,7 +19,7 @@ impl Client {
     /// ```
     pub fn set_schema(&self, prefix: impl Into<String>, json: impl Into<String>) -> SetSchema {
         let schema = v1::Schema { prefix: prefix.into(), json: json.into(), overrides: String::new() };
-        SetSchema { raw: self.raw.clone(), schema }
+        SetSchema { client: self.clone(), schema, keeps_overrides: true }
     }
 
     /// Deletes the schema of a prefix, and keeps its keys.
@@ -53,14 +53,17 @@ impl Client {
 #[derive(Debug)]
 #[must_use = "a request does nothing until it is awaited"]
 pub struct SetSchema {
-    raw: RawClient,
+    client: Client,
     schema: v1::Schema,
+    keeps_overrides: bool,
 }
 
 impl SetSchema {
     /// Also checks each folder below this prefix, as [laid over](crate::MirrorRequest::overrides) that of the schema.
+    /// An empty one means none. By default, the prefix keeps the overrides of its last schema.
     pub fn overrides(mut self, prefix: impl Into<String>) -> Self {
         self.schema.overrides = prefix.into();
+        self.keeps_overrides = false;
         self
     }
 }
@@ -70,7 +73,19 @@ impl IntoFuture for SetSchema {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let request = v1::ApplyRequest { set_schema: Some(self.schema), ..Default::default() };
-        async move { self.raw.apply(request).await.map(drop) }.boxed()
+        let Self { client, mut schema, keeps_overrides } = self;
+        let set = async move {
+            if keeps_overrides {
+                let old =
+                    client.schemas(&schema.prefix).await?.into_iter().find(|old| old.prefix == schema.prefix);
+                schema.overrides = old.map(|old| old.overrides).unwrap_or_default();
+            }
+            client
+                .raw
+                .apply(v1::ApplyRequest { set_schema: Some(schema), ..Default::default() })
+                .await
+                .map(drop)
+        };
+        set.boxed()
     }
 }

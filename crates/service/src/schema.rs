@@ -15,18 +15,20 @@ mod validator;
 #[path = "schema/no_validator.rs"]
 mod validator;
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use lograft_kv::{Command, Effect, KeyRange, Op, Privilege, Refusal, Rehearsal, Schema, Schemas, Txn};
-use lograft_node::config::limits::{KIB, MAX_LIST_BYTES};
+use lograft_kv::{
+    Command, Effect, KeyRange, Op, Privilege, Refusal, Rehearsal, RequestMark, Schema, Schemas, Txn,
+};
+use lograft_node::config::limits::MAX_LIST_BYTES;
 use lograft_node::{Consistency, Limits};
 use lograft_os::sync::lock;
 use lograft_types::level::Feature;
-use lograft_types::{Reason, quote};
+use lograft_types::{MAX_SCHEMA_BYTES, Reason, quote};
 use tokio::time::{Instant, sleep, timeout_at};
-use twox_hash::XxHash3_64;
 
 use crate::access::authorizer::Permission;
 use crate::node_client::read::View;
@@ -34,21 +36,20 @@ use crate::offload::search;
 use crate::{Error, Listed, Reply, RequestContext, Service, validate};
 use documents::Validators;
 
-/// The size of one schema.
-const MAX_SCHEMA_BYTES: usize = 256 * KIB;
-
-/// Prefixes are hashed to this many turns, which bounds the compiled schemas that a node keeps.
-const TURNS: usize = 64;
+/// With this many turns, a node forgets the idle ones, which bounds the compiled schemas that it keeps.
+const MAX_TURNS: usize = 64;
 
 /// A node that has come between the check and the write of another pauses for up to this many of its own attempts.
 /// Otherwise the writers at the leader, who are the quickest, would always come first.
 const COURTESY: u32 = 4;
 
 /// What a node remembers between the writes under schemas.
+#[derive(Default)]
 pub(crate) struct Checks {
     /// The schemas of the last view that a check has used.
     known: Mutex<Schemas>,
-    turns: [tokio::sync::Mutex<Turn>; TURNS],
+    /// By prefix.
+    turns: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<Turn>>>>,
 }
 
 #[derive(Default)]
@@ -59,19 +60,22 @@ struct Turn {
     last_attempt: Duration,
 }
 
-impl Default for Checks {
-    fn default() -> Self {
-        Self { known: Mutex::default(), turns: std::array::from_fn(|_| Default::default()) }
-    }
-}
-
 impl Checks {
-    /// Returns a hash of the first prefix for which a command probably needs a check.
-    pub(crate) fn expected_prefix(&self, command: &Command) -> Option<u64> {
+    /// Returns the first prefix for which a command probably needs a check.
+    pub(crate) fn expected_prefix(&self, command: &Command) -> Option<String> {
         let known = lock(&self.known);
         let schema =
             command.schema().or_else(|| known.written_by(command).first().map(|schema| &***schema))?;
-        Some(XxHash3_64::oneshot(schema.prefix.as_bytes()))
+        Some(schema.prefix.clone())
+    }
+
+    fn turn(&self, command: &Command) -> Arc<tokio::sync::Mutex<Turn>> {
+        let prefix = self.expected_prefix(command).unwrap_or_default();
+        let mut turns = lock(&self.turns);
+        if turns.len() >= MAX_TURNS && !turns.contains_key(&prefix) {
+            turns.retain(|_, turn| Arc::strong_count(turn) > 1);
+        }
+        Arc::clone(turns.entry(prefix).or_default())
     }
 }
 
@@ -154,26 +158,20 @@ impl Service {
         Ok(Reply { header, value: effect })
     }
 
-    /// Submits a command with a check, as often as it takes. Unless it `may_be_retry`, it was not applied before.
+    /// Submits a command with a check, as often as it takes.
     pub(crate) async fn submit_checked(
         &self,
         context: &RequestContext,
         command: &Command,
-        may_be_retry: bool,
     ) -> Result<Reply<Effect>, Error> {
         let error = match self.attempt_checked(context, command).await {
             Ok(reply) => return Ok(reply),
             Err(Failure::Other(error)) => return Err(error),
-            Err(Failure::Invalid(error)) => error,
+            Err(Failure::UnlessApplied(error)) => error,
         };
         // A write that was applied may no longer fit. Without a check, the state machine returns only its record.
-        if may_be_retry && matches!(command.split_user().1, Command::Idempotent(..)) {
-            let reply = self.submit(context, command).await?;
-            if !matches!(reply.value, Effect::Refused(Refusal::Unchecked)) {
-                return Ok(reply);
-            }
-        }
-        Err(error)
+        let reply = self.submit(context, command).await?;
+        if matches!(reply.value, Effect::Refused(Refusal::Unchecked)) { Err(error) } else { Ok(reply) }
     }
 
     async fn attempt_checked(
@@ -183,8 +181,8 @@ impl Service {
     ) -> Result<Reply<Effect>, Failure> {
         let checks = &self.0.checks;
         let too_late = || Failure::Other((&Refusal::Unchecked).into());
-        let turn = checks.turns[checks.expected_prefix(command).unwrap_or(0) as usize % TURNS].lock();
-        let mut turn = timeout_at(context.deadline, turn).await.map_err(|_| too_late())?;
+        let turn = checks.turn(command);
+        let mut turn = timeout_at(context.deadline, turn.lock()).await.map_err(|_| too_late())?;
         let mut command = command.clone();
         let mut has_waited = false;
         // A write that is submitted at the last moment would have an unknown outcome.
@@ -192,7 +190,7 @@ impl Service {
             let begun = Instant::now();
             let view = self.try_view(context, Permission::Authenticated, Consistency::Linearizable).await;
             let view = view.map_err(|error| Failure::Other(error.not_applied()))?;
-            let view = view.map_err(|denial| Failure::Invalid(Error::from(denial).not_applied()))?;
+            let view = view.map_err(|denial| Failure::Other(Error::from(denial).not_applied()))?;
             lock(&checks.known).clone_from(view.store.schemas());
 
             let outdated_checks = std::mem::replace(&mut turn.outdated_checks, view.store.outdated_checks());
@@ -203,11 +201,15 @@ impl Service {
                 continue;
             }
 
+            let mark =
+                RequestMark::for_command(command.split_user().0.map_or("", |user| user.user()), &command);
+            let may_be_retry = mark.is_some_and(|mark| view.store.may_have_applied(&mark));
+            let invalid = if may_be_retry { Failure::UnlessApplied } else { Failure::Other };
             let rehearsal = self.validate(context, view, command.clone(), &mut turn.validators).await;
-            let Verdict { effect, check } = rehearsal.map_err(Failure::Invalid)?;
+            let Verdict { effect, check } = rehearsal.map_err(invalid)?;
             // The refusal may not last until the write is applied, and nothing has been validated.
             if let Effect::Refused(refusal) = effect {
-                return Err(Failure::Invalid(self.refusal_error(&refusal)));
+                return Err(invalid(self.refusal_error(&refusal)));
             }
             command.set_check(check);
             let reply = self.submit(context, &command).await.map_err(Failure::Other)?;
@@ -248,8 +250,8 @@ struct Verdict {
 }
 
 enum Failure {
-    /// The write must not be applied now.
-    Invalid(Error),
+    /// The write must not be applied now, but an earlier attempt may have been.
+    UnlessApplied(Error),
     /// Any other error.
     Other(Error),
 }

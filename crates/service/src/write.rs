@@ -38,14 +38,13 @@ impl Service {
     /// Submits an authorized command, with a check if it writes under a schema. If this node did not know of that
     /// schema yet, it learns of it from the state machine's refusal.
     async fn propose(&self, context: &RequestContext, command: &Command) -> Result<Reply<Effect>, Error> {
-        let is_expected = self.0.checks.expected_prefix(command).is_some();
-        if !is_expected {
+        if self.0.checks.expected_prefix(command).is_none() {
             let reply = self.submit(context, command).await?;
             if !matches!(reply.value, Effect::Refused(Refusal::Unchecked)) {
                 return Ok(reply);
             }
         }
-        Box::pin(self.submit_checked(context, command, is_expected)).await
+        Box::pin(self.submit_checked(context, command)).await
     }
 
     /// Passes an authorized command to the node, and waits until it is applied.

@@ -338,6 +338,9 @@ pub const LARGEST_VALUE_BYTES: usize = 256 << 20;
 /// The most keys that one `Kv.Apply` changes, and that a prefix with a schema holds.
 pub const MAX_APPLIED_KEYS: usize = 10_000;
 
+/// The size of one schema.
+pub const MAX_SCHEMA_BYTES: usize = 256 << 10;
+
 /// The metadata of a log entry. The Raft core sees only this, never the payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntryMeta {

@@ -30,6 +30,7 @@ use std::pin::pin;
 use bytes::Bytes;
 use clap::Args;
 use lograft_client::{Client, v1};
+use lograft_types::MAX_APPLIED_KEYS;
 
 use super::lifetime::Omission;
 use super::schema;
@@ -207,6 +208,9 @@ async fn consult_schemas(
             contents.nulls.insert(key, warning);
         }
     }
+    let absent =
+        contents.absent.iter().map(|key| format!("{}: under a schema, null means no key", quote_key(key)));
+    print_first(&absent.collect::<Vec<_>>());
     print_first(&contents.nulls.values().cloned().collect::<Vec<_>>());
     Ok(new.filter(|new| !stored.contains(new)))
 }
@@ -330,6 +334,12 @@ impl Job<'_> {
             let why = "a move with --delete must fit one transaction: use `cp --delete`, then `del --prefix`";
             return Err(Failure::invalid(why));
         }
+        if plan.batches.iter().any(|batch| batch.iter().flat_map(Change::writes).count() > MAX_APPLIED_KEYS) {
+            return Err(Failure::invalid(format!(
+                "nothing was changed: a schema needs all its keys in one transaction, of up to {MAX_APPLIED_KEYS} \
+                 writes; a move takes two for each key, so use `cp`, then `del --prefix`"
+            )));
+        }
         mistakes::check_prefix(contents, &plan)?;
         mistakes::check_exclusions(contents, &plan, self.yes || dry_run)?;
         let excluded = contents.excluded.len() + plan.kept_excluded.len();
@@ -374,6 +384,9 @@ impl Job<'_> {
             output::print_stored(format, render::plan(format, &plan, self.name(), self.preview).as_bytes())?;
         }
         rehearsal?;
+        if is_import && !dry_run && plan.batches.len() > 1 {
+            print_stderr(&format!("the import is not atomic: it takes {} transactions", plan.batches.len()));
+        }
         if dry_run || self.yes {
             return Ok(plan);
         }

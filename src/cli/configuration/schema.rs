@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::Subcommand;
 use clap::builder::NonEmptyStringValueParser;
 use lograft_client::{Client, Error, Reason, v1};
+use lograft_types::MAX_SCHEMA_BYTES;
 use lograft_types::text::{self, Limit};
 use serde_json::json;
 
@@ -96,7 +97,7 @@ pub fn run_subcommand(subcommand: &SchemaCommand) -> Result<(), Failure> {
 
 /// Reads the file of a schema.
 pub(super) fn read(file: &Path) -> Result<String, Failure> {
-    read_input(Some(file), |reader| text::read(reader, Limit { name: "a schema", ..Limit::SETTINGS }))
+    read_input(Some(file), |reader| text::read(reader, Limit { name: "a schema", bytes: MAX_SCHEMA_BYTES }))
 }
 
 /// Lists the schemas that apply to any key with a prefix. A node of 0.6 has none.
@@ -123,7 +124,11 @@ pub(super) fn replacement(
 }
 
 async fn change(client: &Client, args: &ClientArgs, request: v1::ApplyRequest) -> Result<(), Failure> {
+    let is_dry_run = request.dry_run;
     let header = client.raw().apply(request).await?.header;
+    if is_dry_run && args.write_out != Format::Json {
+        return output::print("dry run: the keys fit\n");
+    }
     output::print_bytes(&render::set(args.write_out, v1::SetResponse { header, prev_kv: None }))
 }
 

@@ -128,6 +128,10 @@ pub fn undo(args: &UndoArgs) -> Result<(), Failure> {
     let Some(progress) = progress else { return result };
     let report = &progress.report;
     if let Err(failure) = result {
+        // A schema has refused the only transaction, so there is nothing to continue.
+        if failure.code == Code::InvalidInput && report.atomic && report.keys.is_empty() {
+            return Err(failure);
+        }
         print(render::outcome(format, report, false, None))?;
         let period = match args.revision {
             Some(revision) => format!("--revision {revision}"),

@@ -178,7 +178,9 @@ class AsyncClient(AsyncOnly, BaseClient):
         """Restart the TTL that a key was set with, and return whether the key exists."""
         return await finish(self._native.renew(key))
 
-    async def set_schema(self, prefix: str, schema: Mapping[str, Any] | str, *, overrides: str = "") -> None:
+    async def set_schema(
+        self, prefix: str, schema: Mapping[str, Any] | str, *, overrides: str | None = None
+    ) -> None:
         """Set the JSON Schema of a prefix; see `Client.set_schema`."""
         await finish(self._native.set_schema(prefix, encode_schema(schema), overrides))
 

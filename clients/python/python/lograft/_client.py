@@ -212,7 +212,9 @@ class Client(BaseClient):
         """
         return self._native.renew(key).wait()
 
-    def set_schema(self, prefix: str, schema: Mapping[str, Any] | str, *, overrides: str = "") -> None:
+    def set_schema(
+        self, prefix: str, schema: Mapping[str, Any] | str, *, overrides: str | None = None
+    ) -> None:
         """Set the JSON Schema of a prefix that ends with a slash, as in `Settings.model_json_schema()`.
 
         From then on, a write after which the keys would not fit raises `InvalidArgumentError` with the
@@ -220,6 +222,7 @@ class Client(BaseClient):
 
         Args:
             overrides: Also check each folder below this prefix, as laid over the keys by a `mirror`.
+                "" means none. By default, the prefix keeps the overrides of its last schema.
         """
         self._native.set_schema(prefix, encode_schema(schema), overrides).wait()
 

@@ -26,7 +26,7 @@ class Readings:
         """Return a document without the mismatched types of a pydantic error, if there is a new one."""
         try:
             problems = error.errors()  # type: ignore[attr-defined]
-            places = [each["loc"] for each in problems if _is_mismatch(each["type"])]
+            places = [_place(each) for each in problems if _is_mismatch(each["type"])]
         except Exception:
             return None
         # The parser may have changed the last document.
@@ -49,7 +49,12 @@ class Readings:
 
 
 def _is_mismatch(problem: str) -> bool:
-    return problem.endswith("_type") or problem in ("literal_error", "enum")
+    return problem.endswith("_type") or problem in ("literal_error", "enum", "union_tag_invalid")
+
+
+def _place(problem: dict[str, Any]) -> list[object]:
+    tag = problem.get("ctx", {}).get("discriminator")
+    return [*problem["loc"], tag.strip("'")] if tag else problem["loc"]
 
 
 def _members(part: Any) -> dict[str, Any]:

@@ -224,8 +224,9 @@ impl Follower {
         let Some(revision) = self.held_revision else { return };
         let is_protected = self.is_in_outage() || Instant::now() < self.grace_end;
         let loses_leased_key = || match &self.layers {
-            Some(layers) => self.loses_leased_key(&layers.stored),
-            None => self.loses_leased_key(&self.state.borrow().snapshot),
+            Some(layers) if !layers.stored.is_empty() => self.loses_leased_key(&layers.stored),
+            // A mirror that has opened from its file knows only the keys that it shows.
+            Some(_) | None => self.loses_leased_key(&self.state.borrow().snapshot),
         };
         if is_protected && loses_leased_key() {
             return;

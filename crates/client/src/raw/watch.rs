@@ -173,6 +173,7 @@ impl RawWatch {
 
     /// Opens a stream if there is none, and waits for its next response or its end.
     pub(crate) async fn receive(&mut self) -> Result<Received, Error> {
+        let mut old_nodes = 0;
         loop {
             let (at, stream) = match &mut self.stream {
                 Some(connected) => connected,
@@ -190,6 +191,10 @@ impl RawWatch {
                     if response.more_prefixes as usize != self.request.more_prefixes.len() {
                         self.stream = None;
                         self.client.fail_over(at);
+                        old_nodes += 1;
+                        if old_nodes < self.client.endpoints.len() {
+                            continue;
+                        }
                         let address = self.client.endpoints[at].address();
                         let why = format!("{address} cannot watch several prefixes: upgrade it to 0.7");
                         let reason = Some(Reason::UpgradeRequired);

@@ -77,8 +77,10 @@ impl Rebuild {
             return Ok(());
         }
         let decoded = DecodedEntry::new(entry.id.index, &entry.payload).map_err(RebuildError::Apply)?;
-        if self.has_evicted() && matches!(decoded.command().inner(), Command::Txn(txn) if names_revision(txn))
-        {
+        let check = decoded.command().annotation().and_then(|annotation| annotation.check);
+        let reads_the_past = check.is_some_and(|check| check.revision < store.compacted_through())
+            || matches!(decoded.command().inner(), Command::Txn(txn) if names_revision(txn));
+        if self.has_evicted() && reads_the_past {
             return Err(RebuildError::NeedsHistory);
         }
         store.apply_decoded(decoded);

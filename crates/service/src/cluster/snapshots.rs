@@ -182,8 +182,8 @@ impl Service {
         Ok((response, contents.await.map_err(|error: SnapshotError| failed(&error))?))
     }
 
-    /// Hashes a store again, on a thread of low priority. A clone keeps alive what is overwritten meanwhile, so the
-    /// check gives up if memory runs out.
+    /// Hashes a store again, on a thread of low priority. A clone keeps alive what is overwritten meanwhile, so a
+    /// node whose memory runs out waits for the check.
     fn check_in_background(
         &self,
         store: Store,
@@ -195,7 +195,7 @@ impl Service {
             let held = (permit, old_states.pin());
             let mut has_given_up = false;
             let is_intact = rehash(store, &mut |_| {
-                has_given_up = done.is_closed() || old_states.must_release();
+                has_given_up = done.is_closed();
                 if has_given_up { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             });
             // The client may start its next backup as soon as this one has ended.
@@ -210,7 +210,7 @@ impl Service {
 
     /// Waits for the check of a backup's state.
     async fn confirm_intact(&self, is_intact: &mut oneshot::Receiver<bool>) -> Result<(), Error> {
-        if is_intact.await.map_err(|_| given_up(&SpoolError::OutOfMemory))? {
+        if is_intact.await.map_err(|_| Error::unexpected_response())? {
             return Ok(());
         }
         self.handle().report_corruption(Event::StateCorrupt).await?;

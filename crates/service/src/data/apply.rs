@@ -58,6 +58,8 @@ impl Service {
         }
         schema.as_ref().map_or(Ok(()), |schema| schema::check_shape(schema, self.limits()))?;
 
+        // The memory of one operation also covers its condition, because neither has a result.
+        let operations = compare.len() + changes.len();
         let mut success = Vec::new();
         for KeyChange { key, value, ttl_ms, if_mod_revision } in changes {
             compare.extend(if_mod_revision.map(|revision| Compare {
@@ -71,7 +73,6 @@ impl Service {
                 None => Op::Delete { key, prev_kv: false },
             });
         }
-        let operations = compare.len() + success.len();
         let mut txn = Txn { compare, success, ..Txn::default() };
         context.reservation.cover_body(validate::contents(&mut txn, operations, 0, self.limits())?)?;
         self.limit_result(&mut txn);

@@ -134,8 +134,16 @@ fn check_folder(
         }
     }
     let mut document = Document::default();
-    for (name, value) in values {
-        document.add(name, value).map_err(|why| Violation::new(name, why))?;
+    for (&name, &value) in &values {
+        let is_key = |at: &usize| name[*at] == b'/' && values.contains_key(&name[..*at]);
+        document.add(name, value).map_err(|why| match (0..name.len()).find(is_key) {
+            Some(at) => {
+                let demand =
+                    format!("delete {} in the same step, as an import with --prune does", quote(&name[..at]));
+                Violation { demand, ..Violation::new(name, why) }
+            }
+            None => Violation::new(name, why),
+        })?;
     }
     validator.check(&document)
 }

@@ -38,6 +38,12 @@ fn a_value_is_read_as_the_type_that_the_schema_asks_for() {
         ),
         (json!({"type": "object"}), &["{}"], &["{\"a\":1}"]),
         (json!({"type": "string", "format": "date-time"}), &["2027-01-05T10:00:00Z"], &["tomorrow"]),
+        (
+            json!({"type": "string", "format": "duration"}),
+            &["PT0.5S", "P1Y35D", "PT1H30S"],
+            &["P", "P1DT", "5m"],
+        ),
+        (json!({"type": "string", "format": "time"}), &["03:00:00", "03:00:00Z"], &["24:00:00", "3"]),
         (json!({"type": "string", "format": "ip"}), &["::1"], &["localhost"]),
     ] {
         let whole = json!({"properties": {"key": {"$ref": "#/$defs/A%20B"}}, "$defs": {"A B": schema}});
@@ -78,6 +84,16 @@ fn a_violation_names_the_key_and_the_rule_but_no_value() {
             violation.demand
         );
     }
+}
+
+#[test]
+fn a_violation_in_a_tagged_union_or_a_list_says_where() {
+    let store = |kind| json!({"properties": {"kind": {"const": kind}}, "required": [kind]});
+    let ports = json!({"type": "array", "items": {"type": "integer"}});
+    let schema = json!({"properties": {"store": {"oneOf": [store("disk"), store("s3")]}, "ports": ports}});
+    assert_eq!(check(&schema, "store/kind=s3").unwrap_err().name, b"store/s3");
+    assert_eq!(check(&schema, "store/kind=tape").unwrap_err().name, b"store");
+    assert!(check(&schema, "ports=[1,true]").unwrap_err().demand.starts_with("within item 1, "));
 }
 
 #[test]

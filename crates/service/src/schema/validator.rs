@@ -27,6 +27,15 @@ const INTEGERS: [(&str, i128, i128); 10] = [
     ("uint", 0, u64::MAX as i128),
 ];
 
+/// What pydantic writes and reads. JSON Schema's own formats refuse `PT0.5S`, and a time without a zone.
+const WIDER_FORMATS: [(&str, &str); 2] = [
+    (
+        "duration",
+        r"^-?P([0-9]+Y)?([0-9]+M)?([0-9]+W)?([0-9]+D)?(T([0-9]+H)?([0-9]+M)?([0-9]+([.][0-9]+)?S)?)?$",
+    ),
+    ("time", r"^([01][0-9]|2[0-3])(:[0-5][0-9]){2}([.][0-9]+)?(Z|[+-]([01][0-9]|2[0-3]):[0-5][0-9])?$"),
+];
+
 pub(super) struct Validator {
     schema: Value,
     compiled: jsonschema::Validator,
@@ -43,6 +52,11 @@ impl Validator {
             jsonschema::options().offline().with_pattern_options(patterns).should_validate_formats(true);
         for name in ["ip", "ipvanyaddress"] {
             options = options.with_format(name, |text: &str| text.parse::<IpAddr>().is_ok());
+        }
+        for (name, pattern) in WIDER_FORMATS {
+            let pattern = regex::Regex::new(pattern).expect("the pattern should be valid");
+            options = options
+                .with_format(name, move |text: &str| pattern.is_match(text) && !text.ends_with(['P', 'T']));
         }
         for (name, least, most) in INTEGERS {
             let fits = move |number: &Number| {
@@ -61,18 +75,23 @@ impl Validator {
     }
 }
 
-/// Looks into the alternatives of an optional value or a union, if only one of them is of the value's type.
+/// Looks into the alternatives of an optional value or a union, if only one of them has the value's type and tag.
 fn cause<'e, 'v>(error: &'e ValidationError<'v>) -> &'e ValidationError<'v> {
     let (Kind::AnyOf { context } | Kind::OneOfNotValid { context }) = error.kind() else { return error };
+    let depth = error.instance_path().iter().count();
     let is_other_type = |inner: &ValidationError<'_>| {
-        matches!(inner.kind(), Kind::Type { .. }) && inner.instance_path() == error.instance_path()
+        let inner_depth = inner.instance_path().iter().count();
+        matches!(inner.kind(), Kind::Type { .. }) && inner_depth == depth
+            || matches!(inner.kind(), Kind::Constant { .. }) && inner_depth == depth + 1
     };
     let mut fitting =
         context.iter().filter(|errors| !errors.iter().any(is_other_type)).filter_map(|errors| errors.first());
     match (fitting.next(), fitting.next(), &context[..]) {
         (Some(only), None, _) => cause(only),
         // The other alternative of an optional value is null.
-        (None, _, [one, _]) => one.first().unwrap_or(error),
+        (None, _, [one, other]) if other.iter().all(|inner| matches!(inner.kind(), Kind::Type { .. })) => {
+            one.first().unwrap_or(error)
+        }
         _ => error,
     }
 }
@@ -89,6 +108,7 @@ fn violation(error: &ValidationError<'_>, document: &Document) -> Violation {
     }
 
     // The path may continue into a value that is JSON, where even the names are parts of the value.
+    let depth = names.len();
     let is_folder = matches!(part, Document::Folder(_));
     let demand = match error.kind() {
         Kind::Required { property: Value::String(name) } if is_folder => {
@@ -103,6 +123,12 @@ fn violation(error: &ValidationError<'_>, document: &Document) -> Violation {
             String::new()
         }
         _ => error.masked_with("the value").to_string(),
+    };
+    let item =
+        error.instance_path().iter().nth(depth).and_then(|index| index.to_string().parse::<usize>().ok());
+    let demand = match item {
+        Some(index) if !is_folder && !demand.is_empty() => format!("within item {index}, {demand}"),
+        Some(_) | None => demand,
     };
     Violation { name: names.join("/").into(), rule: format!("rule: {}", error.kind().keyword()), demand }
 }

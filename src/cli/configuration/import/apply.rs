@@ -8,6 +8,7 @@ use futures_util::{StreamExt, TryStreamExt};
 use lograft_client::v1::compare::{Operand, Result as Relation};
 use lograft_client::v1::op::Op;
 use lograft_client::{Client, Entry, Error, Outcome, Reason, v1};
+use lograft_types::MAX_APPLIED_KEYS;
 use tokio::time::Instant;
 
 use super::batches::{self, size_bytes};
@@ -135,7 +136,8 @@ pub(super) async fn apply(
             }
             Err(error) => {
                 applied.is_refused |=
-                    matches!(error.reason(), Some(Reason::SchemaViolation | Reason::InvalidSchema));
+                    matches!(error, Error::Invalid(_) | Error::Denied(_) | Error::Rejected(_))
+                        || error.reason() == Some(Reason::UpgradeRequired);
                 applied.is_uncertain |= error.outcome() == Outcome::Unknown;
                 applied.failure.get_or_insert(error.into());
             }
@@ -173,11 +175,16 @@ fn has_writes(batch: &[Change]) -> bool {
     batch.first().is_some_and(|change| change.action != Action::Remove)
 }
 
-/// Whether smaller batches may succeed: the server has a lower limit than the default, or is not upgraded yet.
+/// Whether smaller batches may succeed: the server has a lower limit than the default, has too little memory for a
+/// very large one, or is not upgraded yet.
 fn can_split(plan: &Plan, batch: &[Change], error: &Error) -> bool {
-    let is_too_large = error.reason() == Some(Reason::RequestTooLarge)
-        || error.reason() == Some(Reason::UpgradeRequired) && !batches::is_small(batch);
-    is_too_large && batch.len() > 1 && !plan.is_indivisible
+    let is_too_large = match error.reason() {
+        Some(Reason::RequestTooLarge) => true,
+        Some(Reason::Overloaded) => batch.len() > MAX_APPLIED_KEYS / 2,
+        Some(Reason::UpgradeRequired) => !batches::is_small(batch),
+        Some(_) | None => false,
+    };
+    is_too_large && error.outcome() != Outcome::Unknown && batch.len() > 1 && !plan.is_indivisible
 }
 
 /// Checks the batches that a schema may apply to, and splits the plan as [`apply`] would.

@@ -99,7 +99,7 @@ pub async fn copy(args: &CopyArgs, operation: Operation) -> Result<(), Failure> 
             }
         };
         if operation == Operation::Move {
-            contents.sources.insert(key.clone(), (Bytes::copy_from_slice(entry.key()), entry.revision()));
+            contents.sources.insert(key.clone(), entry.clone());
         }
         contents.records.insert(key, Record { value: entry.into_value(), line: None, deadline_ms });
     }
@@ -115,10 +115,12 @@ pub async fn copy(args: &CopyArgs, operation: Operation) -> Result<(), Failure> 
     contents.remove_excluded()?;
     let shared = &source[..source.iter().zip(target).take_while(|(one, other)| one == other).count()];
     let mut ctrl_c = CtrlC::listen()?;
-    let is_move = operation == Operation::Move;
-    let scopes: &[_] = if is_move { &[source, target] } else { &[target] };
+    // An undo cannot restore a source that had a TTL, but it can take back a promotion.
+    let is_promotion = args.permanent && contents.sources.values().any(|source| source.lease().is_some());
+    let undoes_source = operation == Operation::Move && !is_promotion;
+    let scopes: &[_] = if undoes_source { &[source, target] } else { &[target] };
     // One undo is atomic, but needs the permission for a prefix of both.
-    let is_permitted = async { Ok(is_move && client.count(shared).await.is_ok()) };
+    let is_permitted = async { Ok(undoes_source && client.count(shared).await.is_ok()) };
     let common = ctrl_c.interruptible(is_permitted, UNCHANGED).await?.then_some(shared);
     let job = Job {
         operation,

@@ -78,8 +78,8 @@ pub(super) struct Contents {
     pub(super) excluded: Vec<Bytes>,
     /// For a copy or move: the prefix that the records come from.
     pub(super) source_prefix: Vec<u8>,
-    /// For a move: the key that each record comes from, and its `mod_revision`.
-    pub(super) sources: BTreeMap<Bytes, (Bytes, u64)>,
+    /// For a move: the key that each record comes from.
+    pub(super) sources: BTreeMap<Bytes, lograft_client::Entry>,
 }
 
 /// Why a file cannot be imported.

@@ -223,10 +223,11 @@ impl Plan {
 
         let mut changes = std::mem::take(&mut plan.changes);
         for change in &mut changes {
-            let Some((key, compared_revision)) = contents.sources.get(&change.key).cloned() else { continue };
-            plan.count_replaced(&key, &change.value);
-            plan.ttl_writes += usize::from(change.expires.is_some());
-            change.source = Some(Box::new(Change::removal(key, compared_revision)));
+            let Some(source) = contents.sources.get(&change.key) else { continue };
+            plan.count_replaced(source.key(), source.value());
+            plan.ttl_writes += usize::from(source.lease().is_some());
+            change.source =
+                Some(Box::new(Change::removal(Bytes::copy_from_slice(source.key()), source.revision())));
         }
         Ok(Self { changes, ..plan })
     }
