@@ -1,8 +1,8 @@
-# Runs .ci/run: everything that a change must pass. Its budget is 25 minutes on two cores. The runner needs:
+# Runs .ci/run: everything that a change must pass. The runner needs:
 #
 # - a privileged container with the host's control groups and a volume for /var/lib/docker: .ci/run starts a docker
 #   daemon inside it, for the cluster in containers
-# - Debian's package archive, crates.io and PyPI
+# - Debian's package archive, crates.io, PyPI and conda-forge
 #
 # Where no runner allows privileged containers, run .ci/run by hand, as root on a machine with Debian 12 and Rust 1.95.
 name: ci
@@ -22,7 +22,7 @@ jobs:
   ci:
     if: github.event_name != 'schedule'
     runs-on: ubuntu-latest
-    timeout-minutes: 45
+    timeout-minutes: 90
     container:
       image: rust:1.95-bookworm
       volumes:
@@ -30,6 +30,9 @@ jobs:
       options: --privileged --cgroupns=host
     steps:
       - uses: actions/checkout@v4
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
       # The runner owns the checkout, the container's root reads it.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run

@@ -1,7 +1,7 @@
 // The view Cluster: members, certificates, quotas, users and roles, and the operator's actions.
 
 import { accessTables } from "./access.js";
-import { get, poll, request, send } from "./api.js";
+import { poll, request, send } from "./api.js";
 import { download, h, patch } from "./dom.js";
 import { count, plural, shellWord, size } from "./format.js";
 import { endpointsFlag, members, newestStatus, now, onCluster, session } from "./session.js";
