@@ -37,9 +37,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const BOUND: Duration = Duration::from_millis(800);
 /// Two round trips for a forwarded write, and two for the writes that are being replicated.
 const BOUND_ROUND_TRIPS: u32 = 4;
-/// The round trips beside expiring keys. The window holds two at the highest throughput, which is that of the
-/// revocations. They take no simulated time to apply, and so are seven times as fast as the transactions.
-const EXPIRY_BOUND_ROUND_TRIPS: u32 = 2 + 2 * 7;
+/// With users, a follower first confirms that its view of the permissions is current: one round trip to the leader, and
+/// one from there to a majority. Only then does it forward a renewal.
+const AUTHORIZATION_ROUND_TRIPS: u32 = 2;
 
 /// The bandwidth between two nodes: 20 Mbit/s.
 const BYTES_PER_SECOND: u64 = 2_500_000;
@@ -59,9 +59,8 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
     let load = chance.pick(&Load::ALL);
     let has_users = chance.percent(50);
     let leader = start_nodes(cluster, chance)?;
-    let round_trips =
-        if matches!(load, Load::ExpiringKeys) { EXPIRY_BOUND_ROUND_TRIPS } else { BOUND_ROUND_TRIPS };
-    let bound = BOUND + round_trips * cluster.profile().nodes.round_trip();
+    let round_trip = cluster.profile().nodes.round_trip();
+    let bound = BOUND + BOUND_ROUND_TRIPS * round_trip;
     let [heavy_node, quiet_node] = [(); 2].map(|()| (leader + chance.pick(&[0, 0, 1, 2])) % 3);
 
     let [operator_token, heavy_token, quiet_token] = [(); 3].map(|()| has_users.then(token::new));
@@ -73,8 +72,11 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
         cluster.wait("auth is enabled", enable_auth(operator.clone(), [operators, heavys, quiets]))?;
     }
     let quiet = client(cluster, quiet_node, quiet_token);
-    // A follower waits for a majority twice: to authorize a renewal, and then for the leader to confirm it.
-    let renewal_bound = if has_users && quiet_node != leader { 2 * bound } else { bound };
+    let renewal_bound = if has_users && quiet_node != leader {
+        bound + AUTHORIZATION_ROUND_TRIPS * round_trip
+    } else {
+        bound
+    };
     let quiet = QuietTenant::grant_leases(quiet, bound, renewal_bound);
     let quiet = cluster.wait("the leases are granted", quiet)?;
     let heavy = HeavyTenant {

@@ -27,7 +27,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use lograft_kv::{AccessChange, Attachment, Command, Op, Store};
 
 use crate::requests::TenantId;
-use window::{Departure, Window};
+use window::{Departure, Space, Window};
 
 /// Costs are in bytes of entries. A [unit of work](Store::work_for) takes about as long as replicating this many.
 const WORK_COST: u64 = 16;
@@ -223,8 +223,14 @@ impl<Id: Copy + Ord> WriteQueue<Id> {
         if !first.is_heavy && self.bypassing < self.window.base() / BYPASS_DIVISOR {
             return Some(self.turn(first, true));
         }
-        if !self.window.has_space() {
-            return None;
+        match self.window.space() {
+            Space::Nobody => return None,
+            Space::OnlyExpiry => {
+                let expiry = self.flows.range(Flow::Expiry { is_key_ttl: false }..);
+                let first = expiry.filter_map(|(_, state)| state.position.as_ref()).filter(is_free).min()?;
+                return Some(self.turn(first, false));
+            }
+            Space::Everybody => {}
         }
         if first.is_heavy {
             return Some(self.turn(first, false));
@@ -253,7 +259,7 @@ impl<Id: Copy + Ord> WriteQueue<Id> {
         if bypasses {
             self.bypassing += cost;
         } else {
-            self.window.add(cost);
+            self.window.add(flow, cost);
             self.clock = self.clock.max(position.tag);
             let weight = match flow {
                 Flow::Expiry { .. } => EXPIRY_WEIGHT * self.turns.len().max(1) as u64,
@@ -277,7 +283,7 @@ impl<Id: Copy + Ord> WriteQueue<Id> {
         if bypasses {
             self.bypassing -= cost;
         } else {
-            self.window.remove(cost, completed, departure);
+            self.window.remove(flow, cost, completed, departure);
         }
         self.flows.get_mut(&flow).expect("a flow with a write in flight must exist").in_flight -= cost;
         self.reschedule(flow);

@@ -277,16 +277,23 @@ impl World<'_> {
         self.repairs_need_operator() || self.dispute_needs_operator()
     }
 
-    /// Whether no majority can confirm the leader's disputed state: one member has lost its disk, and another could
-    /// catch up only by copying that state.
+    /// Whether no majority of the voters can confirm the leader's disputed state. A voter cannot if it has lost its disk,
+    /// or could catch up only by copying that state.
     fn dispute_needs_operator(&self) -> bool {
         let leader = self.newest_leader().and_then(|at| self.machines[at].node.as_ref());
         let Some(leader) = leader.filter(|node| node.incidents().is_open(IncidentKind::Disagreement)) else {
             return false;
         };
-        let mut nodes = self.members().into_iter().filter_map(|at| self.machines[at].node.as_ref());
-        self.a_member_is_lost()
-            && nodes.any(|node| node.raft().last().index.next() < leader.raft().first_index())
+        let configuration = self.configuration();
+        let can_confirm = |voter: &&NodeId| {
+            let node = self.machine_of(**voter).and_then(|at| self.machines[at].node.as_ref());
+            !configuration.member(**voter).is_some_and(|member| self.is_lost(member))
+                && node.is_none_or(|node| node.raft().last().index.next() >= leader.raft().first_index())
+        };
+        let lacks_majority =
+            |voters: &[NodeId]| 2 * voters.iter().filter(can_confirm).count() <= voters.len();
+        lacks_majority(&configuration.voters)
+            || (configuration.is_joint() && lacks_majority(&configuration.outgoing))
     }
 
     /// Whether some members are in repair, and each of them lacks an entry that has no intact copy.

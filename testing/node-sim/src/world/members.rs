@@ -235,12 +235,12 @@ impl World<'_> {
     }
 
     /// Whether any member's data directory is permanently lost.
-    pub(super) fn a_member_is_lost(&self) -> bool {
+    fn a_member_is_lost(&self) -> bool {
         self.configuration().members.iter().any(|member| self.is_lost(member))
     }
 
     /// Whether this member's data directory is lost: no node runs in it or is about to.
-    fn is_lost(&self, member: &ConfiguredMember) -> bool {
+    pub(super) fn is_lost(&self, member: &ConfiguredMember) -> bool {
         let is_used = |at: usize| self.machines[at].is_used;
         let joins = |machine: &Machine| {
             machine.is_used && machine.is_new && machine.incarnation == member.incarnation

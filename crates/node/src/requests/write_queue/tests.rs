@@ -204,6 +204,34 @@ fn a_forwarded_write_enlarges_the_window_little_whatever_its_estimate() {
 }
 
 #[test]
+fn the_throughput_of_expiry_enlarges_the_window_only_for_expiry() {
+    let expiry = Flow::Expiry { is_key_ttl: true };
+    let mut bench = Bench::new();
+    bench.push(expiry, 1, LARGE);
+    let (_, charge) = bench.dispatch().remove(0);
+    bench.queue.set_time(2);
+    bench.queue.arrived(&charge);
+    bench.queue.finish(charge);
+
+    bench.push(flow(1), 100, WINDOW / 2);
+    assert_eq!(bench.dispatch().len(), 2);
+    bench.push(expiry, 100, WINDOW / 2);
+    assert_eq!(bench.dispatch().len(), 2, "the whole window has doubled");
+}
+
+#[test]
+fn a_revocation_is_urgent_also_with_a_user() {
+    let tenant = TenantId(1);
+    let as_user =
+        |command| Command::Authenticated(lograft_kv::UserRef::User("ann".to_owned()), Box::new(command));
+    let revoke = Command::Revoke { lease: lograft_types::LeaseId::new(1), granted: None };
+    for command in [revoke.clone(), as_user(revoke)] {
+        assert_eq!(Flow::new(tenant, &command), Flow::Urgent(tenant));
+    }
+    assert_eq!(Flow::new(tenant, &as_user(Command::Noop)), Flow::Ordinary(tenant));
+}
+
+#[test]
 fn large_revocations_of_expired_leases_leave_turns_to_a_backlog() {
     let expiry = Flow::Expiry { is_key_ttl: false };
     let mut bench = Bench::new();

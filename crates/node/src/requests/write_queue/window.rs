@@ -2,6 +2,13 @@
 //!
 //! A write that is only on its way delays no other. So the window grows with what the cluster completes during a round
 //! trip, which includes the flush, and distant members or slow disks cost no throughput.
+//!
+//! The cost of an expiry is a worst case, so its throughput says little about how fast tenants' writes complete. Their
+//! part of the window therefore grows only with their own throughput.
+
+use std::ops::{Add, Sub};
+
+use super::Flow;
 
 /// How many round trips the window covers. With more than one, it grows until the cluster is the limit.
 const ROUND_TRIPS: u64 = 2;
@@ -29,9 +36,9 @@ pub(super) struct Window {
     /// The smallest size.
     base: u64,
     now_ms: u64,
-    used: u64,
+    used: Costs,
     /// The total throughput of the writes that have left the window.
-    completed: u64,
+    completed: Costs,
     period_began_ms: u64,
     /// The current period, and the one before it.
     periods: [Measurements; 2],
@@ -42,14 +49,38 @@ pub(super) struct Window {
 #[derive(Clone, Copy, Debug, Default)]
 struct Measurements {
     min_round_trip_ms: Option<u64>,
-    max_cost_per_ms: u64,
+    max_cost_per_ms: Costs,
+}
+
+/// A cost, and the part of it that is not that of expiry.
+#[derive(Clone, Copy, Debug, Default)]
+struct Costs {
+    all: u64,
+    tenants: u64,
+}
+
+impl Costs {
+    const fn new(cost: u64, flow: Flow) -> Self {
+        Self { all: cost, tenants: if matches!(flow, Flow::Expiry { .. }) { 0 } else { cost } }
+    }
+
+    fn combine(self, other: Self, operation: impl Fn(u64, u64) -> u64) -> Self {
+        Self { all: operation(self.all, other.all), tenants: operation(self.tenants, other.tenants) }
+    }
+}
+
+/// Which flows the window has space for.
+pub(super) enum Space {
+    Nobody,
+    OnlyExpiry,
+    Everybody,
 }
 
 /// The state of the window when a write was dispatched.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Departure {
     at_ms: u64,
-    completed: u64,
+    completed: Costs,
     transmission_ms: u64,
 }
 
@@ -69,7 +100,7 @@ impl Window {
         if self.periods[0].min_round_trip_ms.is_some() && now_ms.abs_diff(self.period_began_ms) >= period_ms {
             self.period_began_ms = now_ms;
             self.periods = [Measurements::default(), self.periods[0]];
-            self.drains_left = if self.used > 0 { DRAINS } else { 0 };
+            self.drains_left = if self.used.all > 0 { DRAINS } else { 0 };
         }
     }
 
@@ -77,12 +108,20 @@ impl Window {
         self.periods.iter().filter_map(|period| period.min_round_trip_ms).min().unwrap_or(0)
     }
 
-    pub(super) fn has_space(&self) -> bool {
+    pub(super) fn space(&self) -> Space {
         if self.drains_left > 0 {
-            return self.used == 0;
+            return if self.used.all == 0 { Space::Everybody } else { Space::Nobody };
         }
-        let cost_per_ms = self.periods[0].max_cost_per_ms.max(self.periods[1].max_cost_per_ms);
-        self.used < self.base.max(ROUND_TRIPS * self.round_trip_ms() * cost_per_ms)
+        let size = self.periods[0].max_cost_per_ms.combine(self.periods[1].max_cost_per_ms, |now, before| {
+            self.base.max(ROUND_TRIPS * self.round_trip_ms() * now.max(before))
+        });
+        if self.used.all >= size.all {
+            Space::Nobody
+        } else if self.used.tenants >= size.tenants {
+            Space::OnlyExpiry
+        } else {
+            Space::Everybody
+        }
     }
 
     pub(super) const fn departure(&self, size_bytes: usize) -> Departure {
@@ -93,8 +132,8 @@ impl Window {
         }
     }
 
-    pub(super) const fn add(&mut self, cost: u64) {
-        self.used += cost;
+    pub(super) fn add(&mut self, flow: Flow, cost: u64) {
+        self.used = self.used.combine(Costs::new(cost, flow), u64::add);
     }
 
     pub(super) fn measure_round_trip(&mut self, departure: Departure) {
@@ -107,16 +146,16 @@ impl Window {
     }
 
     /// Frees `cost`, of which `completed` counts as throughput.
-    pub(super) fn remove(&mut self, cost: u64, completed: u64, departure: Departure) {
-        self.used -= cost;
-        self.completed += completed;
-        if self.used == 0 {
+    pub(super) fn remove(&mut self, flow: Flow, cost: u64, completed: u64, departure: Departure) {
+        self.used = self.used.combine(Costs::new(cost, flow), u64::sub);
+        self.completed = self.completed.combine(Costs::new(completed, flow), u64::add);
+        if self.used.all == 0 {
             self.drains_left = self.drains_left.saturating_sub(1);
         }
 
         // A write that has failed early says nothing about a shorter time than the round trip.
         let elapsed_ms = self.now_ms.saturating_sub(departure.at_ms).max(self.round_trip_ms()).max(1);
-        let cost_per_ms = (self.completed - departure.completed) / elapsed_ms;
-        self.periods[0].max_cost_per_ms = cost_per_ms.max(self.periods[0].max_cost_per_ms);
+        let cost_per_ms = self.completed.combine(departure.completed, |now, then| (now - then) / elapsed_ms);
+        self.periods[0].max_cost_per_ms = cost_per_ms.combine(self.periods[0].max_cost_per_ms, u64::max);
     }
 }
