@@ -125,7 +125,7 @@ fn decide_refusal(facts: &Facts<'_>, id: NodeId, incarnation: Option<u64>, reaso
     if *freshness == Freshness::Confirmed && membership.is_late(id) {
         return Decision::Late(id, reason);
     }
-    if *freshness == Freshness::Confirmed && facts.is_committed && probes_vacancy(facts, id) {
+    if *freshness == Freshness::Confirmed && probes_vacancy(facts, id) {
         return Decision::Vacant(id, reason);
     }
     Decision::Refuse(id, reason)
@@ -134,10 +134,13 @@ fn decide_refusal(facts: &Facts<'_>, id: NodeId, incarnation: Option<u64>, reaso
 /// Whether the request is a probe from the URL of member `id`, which has not started yet. A replacement at another URL
 /// is not meant for the prober.
 fn probes_vacancy(facts: &Facts<'_>, id: NodeId) -> bool {
-    let member = facts.membership.member(id);
+    let Some(member) = facts.membership.member(id) else { return false };
+    // Changes do not overlap, so all configurations before the newest are committed.
+    let is_added = facts.is_committed || member.added_index < facts.membership.index;
     facts.request.feature_level == 0
-        && member
-            .is_some_and(|member| member.incarnation == 0 && member.peer_urls.contains(&facts.request.url))
+        && is_added
+        && member.incarnation == 0
+        && member.peer_urls.contains(&facts.request.url)
 }
 
 fn has_other_token(facts: &Facts<'_>) -> bool {

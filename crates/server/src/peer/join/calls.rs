@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 /// How long a call counts. A running member dials several times per second.
 const CALL_LIFETIME: Duration = Duration::from_secs(5);
+const _: () = assert!(2 * lograft_net::REDIAL_INTERVAL.as_millis() < CALL_LIFETIME.as_millis());
 
 /// The recent calls of members to an empty node. Clones share them.
 #[derive(Clone, Debug, Default)]

@@ -114,12 +114,17 @@ fn a_probe_learns_of_a_vacancy_only_at_its_own_url_and_from_a_current_member() {
     let awaited = probe("n3", N3);
     assert!(matches!(decide(&facts(&awaited)), Decision::Vacant(N3, _)));
 
+    let beside_another_change = Facts { is_committed: false, ..facts(&awaited) };
+    assert!(matches!(decide(&beside_another_change), Decision::Vacant(N3, _)));
+
+    let mut being_added = beside_another_change;
+    being_added.membership.member_mut(N3).unwrap().added_index = being_added.membership.index;
     let elsewhere = v1::JoinRequest { url: "http://elsewhere:1".to_owned(), ..awaited.clone() };
     let taken = probe("n2", N2);
     for facts in [
         facts(&elsewhere),
         facts(&taken),
-        Facts { is_committed: false, ..facts(&awaited) },
+        being_added,
         Facts { freshness: Freshness::Unconfirmed, ..facts(&awaited) },
     ] {
         assert!(matches!(decide(&facts), Decision::Refuse(..)), "{facts:?}");
