@@ -482,6 +482,11 @@ fn keeps(response: &v1::WatchResponse, key: &[u8], lease: u64) -> bool {
     })
 }
 
+/// Whether a waiter can go on waiting after this response, because none of the candidates `ahead` has left.
+fn all_stay(ahead: &[v1::KeyValue], response: &v1::WatchResponse) -> bool {
+    !response.restart && ahead.iter().all(|kv| keeps(response, kv.raw_key(), kv.lease))
+}
+
 impl Lock {
     /// Waits until the earlier candidates have left the queue or leave a slot free, at which point the lock is held.
     ///
@@ -550,7 +555,6 @@ impl Lock {
                 [only] => client.watch_key_after(only.raw_key(), revision_of(header)),
                 _ => client.watch_span_after(ahead.iter().map(v1::KeyValue::raw_key), revision_of(header)),
             };
-            let all_stay = |response: &_| ahead.iter().all(|kv| keeps(response, kv.raw_key(), kv.lease));
             // The node that serves the watch may be hung, so list the candidates again after a timeout.
             let look_again = Instant::now() + self.ttl.min(MAX_SILENCE);
             let look_again = give_up.map_or(look_again, |give_up| give_up.min(look_again));
@@ -560,7 +564,7 @@ impl Lock {
                     _ = is_deleted.wait_for(|is_deleted| *is_deleted) => break,
                 };
                 match next {
-                    Ok(Ok(response)) if !response.restart && all_stay(&response) => {}
+                    Ok(Ok(response)) if all_stay(ahead, &response) => {}
                     Ok(Ok(_)) | Err(_) => break,
                     // Keep retrying until the lease is lost. The next list reflects any changes missed in between.
                     Ok(Err(error)) if error.is_transient() => {
@@ -647,3 +651,6 @@ impl Lock {
         self.lease.abandon();
     }
 }
+
+#[cfg(test)]
+mod tests;

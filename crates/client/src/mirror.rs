@@ -6,6 +6,7 @@ mod follower;
 mod format;
 mod layers;
 mod parser;
+mod pending;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

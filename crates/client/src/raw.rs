@@ -48,6 +48,7 @@ const SLOW_AFTER: Duration = Duration::from_millis(300);
 
 /// The same for an endpoint that has not even completed its connection.
 const SLOW_CONNECTION_AFTER: Duration = Duration::from_millis(70);
+const _: () = assert!(SLOW_CONNECTION_AFTER.as_millis() < SLOW_AFTER.as_millis());
 
 /// Longer timeouts are reduced to this, so that deadlines cannot overflow. gRPC cannot express much more.
 const MAX_TIMEOUT: Duration = Duration::from_secs(365 * 86_400);

@@ -1,5 +1,6 @@
 //! A key that exists for as long as its process runs and passes its check.
 
+mod claim;
 mod keeper;
 
 use std::sync::Arc;

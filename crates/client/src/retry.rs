@@ -10,10 +10,12 @@ use tracing::Level;
 use crate::{Error, RawClient, Reason};
 
 /// The first and the longest pause between two attempts.
-const PAUSE_RANGE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
+pub(crate) const PAUSE_RANGE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
 
 /// The pauses start over after this time without one. A success alone does not count, because it may not last.
 const RESET_AFTER: Duration = Duration::from_secs(10);
+// Otherwise the longest pause would itself start the pauses over.
+const _: () = assert!(RESET_AFTER.as_millis() > PAUSE_RANGE.1.as_millis());
 
 /// Why something that the client maintains in the background is not current, and since when.
 #[derive(Clone, Debug, PartialEq, Eq)]

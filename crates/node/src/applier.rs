@@ -311,7 +311,10 @@ impl Applier {
         let decoded = DecodedEntry::new(entry.id.index, &entry.payload);
         let decoded = decoded.map_err(|error| unknown_command(entry.id, error.to_string()))?;
         if !self.store.is_long(decoded.command(), long_entry_keys) {
+            let revision = self.store.revision();
             let outcome = self.store.apply_decoded(decoded);
+            assert_eq!(self.store.applied(), entry.id.index, "even a refused command must count as applied");
+            assert!(self.store.revision() >= revision, "the revision must not decrease");
             return Ok(Progress::Applied(self.applied_command(outcome)));
         }
         mark!(LargeEntryOffloaded);

@@ -132,6 +132,7 @@ impl Raft {
         };
         if first <= self.log.last().index {
             mark!(SuffixTruncated);
+            assert!(first > self.commit, "a committed entry must not be replaced");
             self.log.truncate(first);
         }
         let write = self.promises.write(out);

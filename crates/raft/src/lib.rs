@@ -188,11 +188,19 @@ impl Raft {
     /// Processes one input. [`Effects`] says what the caller must do with the result.
     pub fn step(&mut self, input: Input) -> Effects {
         let before = (self.role(), self.term(), self.leader());
+        let commit_before = self.commit;
+        let last_before = self.log.last().index;
         let mut out = Effects::default();
         if let Err(halt) = self.handle(input, &mut out) {
             return Effects { halt: Some(halt), ..Effects::default() };
         }
         out.changed = before != (self.role(), self.term(), self.leader());
+
+        let last = self.log.last().index;
+        assert!(self.commit >= commit_before, "the commit index must not decrease");
+        assert!(self.commit <= last, "the log must keep every committed entry");
+        assert!(self.log.persisted() <= last, "a dropped entry must not count as durable");
+        assert!(!self.is_leader() || last >= last_before, "a leader must only append to its log");
         out
     }
 

@@ -68,6 +68,7 @@ impl Raft {
         while let Some(&WaitingRead { id, round, index }) = leader.reads.waiting.front()
             && round <= confirmed
         {
+            assert!(index <= self.commit, "a read must be served at a committed index");
             leader.reads.waiting.pop_front();
             out.reads.push(ReadOutcome::ReadAt { id, index });
         }

@@ -89,6 +89,7 @@ impl Raft {
     pub(super) fn lead(&mut self, out: &mut Effects) {
         assert!(self.term_leader.is_none(), "two leaders were elected in one term");
         assert!(self.promises.hard_state_is_durable(), "a leader's term must be durable");
+        assert_eq!(self.hard_state().vote, Some(self.config.id), "a leader must have voted for itself");
         let first_own = self.log.last().index.next();
         self.term_leader = Some(self.config.id);
         let mut leader = Leader {
@@ -313,6 +314,11 @@ impl Raft {
             }
             return;
         }
+        assert_eq!(
+            self.log.term_at(reached),
+            Ok(self.term()),
+            "a leader must commit only through its own entries"
+        );
         self.raise_commit(reached, out);
         for peer in leader_peers(&self.role) {
             self.send_commit_to(peer, out);

@@ -212,6 +212,7 @@ impl<O: Os> Log<O> {
         }
         self.put_entries(&write.entries)?;
         self.state.commit(write.committed);
+        assert!(self.state.committed <= self.state.last().index, "the log must keep every committed entry");
         self.written = write.seq;
         Ok(())
     }
@@ -251,6 +252,7 @@ impl<O: Os> Log<O> {
     pub fn flush(&mut self) -> Result<WriteSeq, LogError> {
         self.roll_if_sealed()?;
         self.flush_segment()?;
+        assert_eq!(self.active.durable, self.active.tail, "only flushed writes may be reported as durable");
         let end = self.durable_end();
         self.locked().flushed.records = end;
         let recorded = self.summary.as_mut().map_or(Ok(()), |summary| summary.record(&self.state, end));

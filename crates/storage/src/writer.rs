@@ -371,10 +371,12 @@ impl<O: Os, F: Fn(LogReport)> Driver<O, F> {
             }
             let appended = self.log.clock();
             turns += 1;
-            self.persisted = match turns.is_multiple_of(MARKED_TURNS) {
+            let persisted = match turns.is_multiple_of(MARKED_TURNS) {
                 true => self.log.flush_with_marker()?,
                 false => self.log.flush()?,
             };
+            assert!(persisted >= self.persisted, "a durable write must stay durable");
+            self.persisted = persisted;
             self.took = (appended - began, self.log.clock() - appended);
             proved = proved && !self.log.is_unproved();
             self.report(None);

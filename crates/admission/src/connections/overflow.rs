@@ -24,6 +24,8 @@ pub const REQUEST_WINDOW: Duration = Duration::from_secs(1);
 
 /// When a connection is closed by force. A status request may have to wait for other members.
 pub const LIFETIME: Duration = Duration::from_secs(5);
+// A request that arrives in time must still get its answer.
+const _: () = assert!(REQUEST_WINDOW.as_millis() < LIFETIME.as_millis());
 
 /// The least time between two HTTP/2 handshakes while more than half of [`MAX_CONNECTIONS`] are open.
 ///

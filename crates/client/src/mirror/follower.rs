@@ -1,26 +1,22 @@
-//! Keeps a mirror up to date, and decides when it shows a new state.
+//! Keeps a mirror up to date. [`super::pending`] decides when it shows a new state.
 
-use std::collections::BTreeMap;
 use std::mem::take;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
+use super::State;
 use super::layers::Layers;
-use super::{Snapshot, State};
+use super::pending::{Pending, Protection};
 use crate::raw::Received;
 use crate::retry::{Retry, wall_clock};
-use crate::{Change, DeleteCause, Entry, Error, RawWatch, v1};
+use crate::{Error, RawWatch, v1};
 
 /// A mirror that catches up within this time after its stream has ended stays current, as in a rolling restart.
 pub(super) const FAILOVER_TIME: Duration = Duration::from_secs(2);
-
-/// How long a mirror keeps leased keys after an outage or a restore. Their owners pause for up to 2 s between attempts.
-const GRACE: Duration = Duration::from_secs(5);
 
 /// A mirror that is catching up reopens a stream that is silent for this long, because a node does not send the
 /// revisions of other keys.
@@ -32,16 +28,8 @@ pub(super) struct Follower {
     layers: Option<Layers>,
     state: watch::Sender<State>,
     behind: Arc<Notify>,
-    /// Whether `pending` replaces all keys.
-    is_reset: bool,
-    /// The latest change of each key.
-    pending: BTreeMap<Bytes, Change>,
-    /// The revision to which `pending` leads; `None` in the middle of one, and once it is published.
-    held_revision: Option<u64>,
-    /// While the mirror catches up: from when on that counts as an outage.
-    outage_from: Option<Instant>,
-    /// Until then, a state that would lose leased keys is held back.
-    grace_end: Instant,
+    pending: Pending,
+    protection: Protection,
 }
 
 impl Follower {
@@ -51,18 +39,13 @@ impl Follower {
         state: watch::Sender<State>,
         behind: Arc<Notify>,
     ) -> Self {
-        let pending = BTreeMap::new();
-        let grace_end = Instant::now();
         Self {
             watch,
             layers,
             state,
             behind,
-            is_reset: false,
-            pending,
-            held_revision: None,
-            outage_from: None,
-            grace_end,
+            pending: Pending::default(),
+            protection: Protection::new(Instant::now()),
         }
     }
 
@@ -74,8 +57,8 @@ impl Follower {
                 break;
             }
         }
-        if self.held_revision.is_none() {
-            self.grace_end = Instant::now();
+        if self.pending.revision().is_none() {
+            self.protection = Protection::new(Instant::now());
             self.state.send_modify(|state| state.error = None);
         }
         Ok(())
@@ -83,14 +66,14 @@ impl Follower {
 
     pub(super) async fn run(mut self, mut retry: Retry, failed_load: Option<Error>) {
         if let Some(error) = failed_load {
-            self.outage_from = Some(Instant::now());
+            self.protection.interrupt(Instant::now());
             self.recover(error, &mut retry).await;
         }
         loop {
             let interruption = self.follow(&mut retry).await;
             // A connection that has timed out has been dead for longer than a failover takes.
             let failover_time = if self.watch.has_timed_out() { Duration::ZERO } else { FAILOVER_TIME };
-            self.outage_from = Some(Instant::now() + failover_time);
+            self.protection.interrupt(Instant::now() + failover_time);
             self.recover(interruption, &mut retry).await;
         }
     }
@@ -100,7 +83,8 @@ impl Follower {
         let behind = Arc::clone(&self.behind);
         let mut is_behind = pin!(behind.notified());
         loop {
-            if self.held_revision.is_some() {
+            let is_holding = self.pending.revision().is_some();
+            if is_holding {
                 self.state.send_modify(|state| state.error = Some(holding_back()));
                 retry.failed("not current", &holding_back());
             } else {
@@ -111,8 +95,7 @@ impl Follower {
                 retry.succeeded("current again");
             }
 
-            let grace_end = self.grace_end;
-            let is_holding = self.held_revision.is_some();
+            let grace_end = self.protection.grace_end();
             tokio::select! {
                 received = self.receive() => if let Err(error) = received {
                     return error;
@@ -121,7 +104,7 @@ impl Follower {
                 () = sleep_until(grace_end), if is_holding => {
                     self.publish();
                     // The next revision has begun to arrive, and is published once it is complete.
-                    if (self.is_reset || !self.pending.is_empty()) && let Err(error) = self.receive().await {
+                    if !self.pending.is_empty() && let Err(error) = self.receive().await {
                         return error;
                     }
                 }
@@ -149,10 +132,7 @@ impl Follower {
             result = self.catch_up().await;
         }
 
-        if self.is_in_outage() {
-            self.grace_end = Instant::now() + GRACE;
-        }
-        self.outage_from = None;
+        self.protection.recover(Instant::now());
     }
 
     /// Resumes the watch, and applies changes up to a revision that a quorum has confirmed.
@@ -191,50 +171,31 @@ impl Follower {
     /// Collects the changes of a response. If they complete a revision, publishes them and returns that revision.
     fn collect(&mut self, response: v1::WatchResponse) -> Option<u64> {
         if response.restart {
-            self.is_reset = true;
-            self.pending = BTreeMap::new();
-            self.grace_end = Instant::now() + GRACE;
+            self.protection.extend(Instant::now());
         }
         if let Some(resumed_at) = self.watch.resumed_at() {
-            self.grace_end = self.grace_end.max(resumed_at + GRACE);
+            self.protection.extend(resumed_at);
         }
-        for change in response.events.into_iter().map(Change::from) {
-            if let Change::Set(Entry { key, .. }) | Change::Delete { key, .. } = &change {
-                self.pending.insert(key.clone(), change);
-            }
-        }
+        self.pending.add(response);
 
-        // In the middle of a revision, a diff or a snapshot, the position is more than a revision.
-        let revision = response.complete_revision;
-        if revision == 0 || response.position.parse() != Ok(revision) {
-            self.held_revision = None;
-            return None;
-        }
-        self.held_revision = Some(revision);
+        let revision = self.pending.revision();
         self.publish();
-        Some(revision)
+        revision
     }
 
-    fn is_in_outage(&self) -> bool {
-        self.outage_from.is_some_and(|from| from <= Instant::now())
-    }
-
-    /// Shows the state of `held_revision`, unless that would lose leased keys which may yet return.
+    /// Shows the pending revision, unless that would lose leased keys which may yet return.
     fn publish(&mut self) {
-        let Some(revision) = self.held_revision else { return };
-        let is_protected = self.is_in_outage() || Instant::now() < self.grace_end;
+        let Some(revision) = self.pending.revision() else { return };
         let loses_leased_key = || match &self.layers {
-            Some(layers) if !layers.stored.is_empty() => self.loses_leased_key(&layers.stored),
+            Some(layers) if !layers.stored.is_empty() => self.pending.loses_leased_key(&layers.stored),
             // A mirror that has opened from its file knows only the keys that it shows.
-            Some(_) | None => self.loses_leased_key(&self.state.borrow().snapshot),
+            Some(_) | None => self.pending.loses_leased_key(&self.state.borrow().snapshot),
         };
-        if is_protected && loses_leased_key() {
+        if self.protection.is_active(Instant::now()) && loses_leased_key() {
             return;
         }
 
-        self.held_revision = None;
-        let is_reset = take(&mut self.is_reset);
-        let mut changes = take(&mut self.pending);
+        let (is_reset, mut changes) = take(&mut self.pending).into_changes();
         if let Some(layers) = &mut self.layers {
             changes = layers.apply(is_reset, changes);
         }
@@ -245,21 +206,6 @@ impl Follower {
             snapshot.revision = revision;
             snapshot.apply(is_reset, changes);
         });
-    }
-
-    /// Whether the pending changes take a leased key of `shown` away from its owner, or back to an earlier write.
-    fn loses_leased_key(&self, shown: &Snapshot) -> bool {
-        let is_lost = |old: &Entry| match self.pending.get(old.key()) {
-            _ if old.lease().is_none() => false,
-            Some(Change::Set(new)) => new.revision() < old.revision(),
-            // An instance that has unlisted itself is about to close its port.
-            Some(Change::Delete { cause, .. }) => matches!(cause, None | Some(DeleteCause::Expired)),
-            Some(Change::Reset) | None => self.is_reset,
-        };
-        if self.is_reset {
-            return shown.iter().any(is_lost);
-        }
-        self.pending.keys().filter_map(|key| shown.get(key)).any(is_lost)
     }
 }
 

@@ -39,8 +39,9 @@ const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 /// full streams to exhaust it.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 
-/// How long a node may stay silent on a new connection before it is prompted. It exceeds [`super::SLOW_AFTER`].
+/// How long a node may stay silent on a new connection before it is prompted.
 const PROMPT_AFTER: Duration = Duration::from_millis(500);
+const _: () = assert!(PROMPT_AFTER.as_millis() > super::SLOW_AFTER.as_millis());
 
 /// A connection with open streams is pinged after this time without incoming data.
 const PING_AFTER: Duration = Duration::from_secs(3);
@@ -48,6 +49,9 @@ const PING_AFTER: Duration = Duration::from_secs(3);
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
 /// A connection with open streams that carries nothing for this long, not even the response to a ping, has stalled.
 const STALL_TIME: Duration = PING_AFTER.saturating_add(Duration::from_millis(500));
+// A stall is noticed before the connection is closed, and that before a watch gives up its stream.
+const _: () = assert!(STALL_TIME.as_millis() < PING_AFTER.as_millis() + PING_TIMEOUT.as_millis());
+const _: () = assert!(PING_AFTER.as_millis() + PING_TIMEOUT.as_millis() < super::watch::SILENCE.as_millis());
 
 /// An address to connect to, and the connection in use.
 #[derive(Debug)]

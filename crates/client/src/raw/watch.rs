@@ -16,7 +16,7 @@ use crate::{Cause, Reason};
 /// A stream that carries nothing for this long is reopened. Nodes send progress notifications every 10 seconds.
 ///
 /// Pings detect a hung node sooner, unless an HTTP/2 proxy answers them in its place.
-const SILENCE: Duration = Duration::from_secs(14);
+pub(super) const SILENCE: Duration = Duration::from_secs(14);
 
 /// A watch that resumes on the next endpoint if its node fails, is partitioned or shuts down. No change is duplicated
 /// or skipped, except that after a long disconnection the watch receives a coalesced diff. If the cluster was replaced

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::watch;
 
+use super::claim::{Claim, Decision, Facts, Overwritten};
 use super::{Found, State, Wanted, registered_revision};
 use crate::check::{Check, Health};
 use crate::lifetime::Task;
@@ -27,14 +28,7 @@ pub(super) struct Keeper {
     value: Bytes,
     ttl: Duration,
     lease: Option<Lease>,
-    /// The revision of this registration's last known write; 0 if the key is not expected to exist.
-    written: u64,
-    /// The id of the cluster in which `written` was last confirmed.
-    cluster_id: u64,
-    /// Whether the key has never been this registration's.
-    is_new: bool,
-    /// The lease that was given up after the last failed check. Its revocation may still be under way.
-    former_lease: Option<u64>,
+    claim: Claim,
     health: watch::Receiver<Health>,
     checking: Option<Task>,
     retry: Retry,
@@ -53,10 +47,7 @@ impl Keeper {
             value,
             ttl,
             lease: None,
-            written: 0,
-            cluster_id: 0,
-            is_new: true,
-            former_lease: None,
+            claim: Claim::NEW,
             health: watch::channel(Ok(())).1,
             checking: None,
             retry,
@@ -124,10 +115,7 @@ impl Keeper {
         self.retry.warn(&format!("unlisting the key: {}", unhealthy(why)));
         // Whatever prevents the next listing is logged anew.
         self.retry = Retry::new(&self.client.raw, "registration of", &self.key);
-        self.written = 0;
-        if let Some(lease) = self.lease.take() {
-            self.former_lease = Some(lease.id());
-        }
+        self.claim.unlist(self.lease.take().map(|lease| lease.id()));
         state.send_modify(|state| {
             if registered_revision(&state.outcome).is_ok() {
                 state.registered_at = wall_clock();
@@ -237,14 +225,6 @@ impl Keeper {
         }
     }
 
-    /// Whether to take the key from `lease`, whose write has this revision. Two registrations that could each displace
-    /// the other would do so forever, so the one that was listed first stands by.
-    fn may_displace(&self, lease: u64, mod_revision: u64, cluster_id: u64) -> bool {
-        // A restore changes the id, unless it repeats the previous one. Nothing else brings an earlier write back.
-        let is_restored = cluster_id != self.cluster_id || mod_revision < self.written;
-        self.is_new || (is_restored && self.written > 0) || self.former_lease == Some(lease)
-    }
-
     /// Gives the key this value, unless it belongs to another process.
     async fn reconcile(&mut self, value: &Bytes) -> Result<Found, Error> {
         loop {
@@ -258,38 +238,39 @@ impl Keeper {
             // A key that has left the lease may have expired with it.
             let is_attached = attached_to == self.lease.as_ref().map(Lease::id);
             let lease = self.valid_lease(is_attached).await?;
-            let other_lease = attached_to.filter(|attached_to| *attached_to != lease);
-            if other_lease.is_some_and(|other| !self.may_displace(other, mod_revision, cluster_id)) {
-                self.written = 0;
-                self.former_lease = None;
-                return Ok(Found { revision, rival: other_lease });
-            }
-            if attached_to == Some(lease) && entry.as_ref().is_some_and(|entry| entry.value() == value) {
-                self.is_new = false;
-                self.written = mod_revision;
-                self.cluster_id = cluster_id;
-                return Ok(Found { revision, rival: None });
-            }
+            let has_value = entry.is_some_and(|entry| entry.value() == value);
+
+            let overwritten =
+                match self.claim.decide(Facts { cluster_id, mod_revision, attached_to, has_value, lease }) {
+                    Decision::StandBy { rival } => {
+                        self.claim.stand_by();
+                        return Ok(Found { revision, rival: Some(rival) });
+                    }
+                    Decision::Keep => {
+                        self.claim.confirm(mod_revision, cluster_id);
+                        return Ok(Found { revision, rival: None });
+                    }
+                    Decision::Write(overwritten) => overwritten,
+                };
 
             let revision =
                 match self.client.set(&self.key, value).lease(lease).if_revision(mod_revision).await {
                     Err(Error::ConditionFailed { .. }) => continue,
                     revision => revision?,
                 };
-            match (entry, other_lease) {
-                _ if mod_revision == self.written => {}
-                (_, Some(other)) if Some(other) == self.former_lease => {}
-                (_, Some(other)) if self.is_new => {
+            match overwritten {
+                Overwritten::Expected => {}
+                Overwritten::Predecessor(other) => {
                     self.retry.info(&format!("took the key over from lease {other}"))
                 }
-                (Some(_), _) => {
+                Overwritten::ForeignValue => {
                     self.retry.warn("replaced a value that another client has written, or that a restore has brought back");
                 }
-                (None, _) => self.retry.warn("the key was deleted or has expired, and was written again"),
+                Overwritten::Deletion => {
+                    self.retry.warn("the key was deleted or has expired, and was written again")
+                }
             }
-            self.is_new = false;
-            self.written = revision;
-            self.cluster_id = cluster_id;
+            self.claim.confirm(revision, cluster_id);
             return Ok(Found { revision, rival: None });
         }
     }

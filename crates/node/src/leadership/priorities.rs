@@ -20,6 +20,7 @@ const MIN_WAIT_MS: u64 = 10_000;
 
 /// The limit of the backoff.
 const MAX_WAIT_MS: u64 = 300_000;
+const _: () = assert!(MIN_WAIT_MS < MAX_WAIT_MS);
 
 /// A voter's failures expire after this time without another. It exceeds the longest wait, or waiting would clear them.
 const FAILURE_EXPIRY_MS: u64 = 2 * MAX_WAIT_MS;

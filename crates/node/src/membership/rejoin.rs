@@ -30,6 +30,8 @@ const EVIDENCE_MS: u64 = 3_000;
 const ABSENCE_MS: u64 = 10_000;
 /// The longest wait for other replacements, because a learner with a stalled disk never finishes.
 const MAX_QUEUED_MS: u64 = 120_000;
+// Evidence must be newer than the last sign of the old process, and must expire before its node is dropped.
+const _: () = assert!(EVIDENCE_MS < SILENCE_MS && EVIDENCE_MS < ABSENCE_MS);
 /// The most rejoins of one member within [`HOUR_MS`].
 const MAX_REJOINS: usize = 3;
 const HOUR_MS: u64 = 3_600_000;

@@ -15,6 +15,7 @@ const DELAY_MS: u64 = 10_000;
 
 /// With a continuous backup, they stay for most of the promised minute, so that a short outage of it leaves no gap.
 const BACKUP_DELAY_MS: u64 = 45_000;
+const _: () = assert!(DELAY_MS < BACKUP_DELAY_MS && BACKUP_DELAY_MS < 60_000);
 
 /// Everything that [`Purger::next_step`] depends on.
 #[derive(Clone, Copy, Debug)]

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 /// How long a refusal counts. A link dials several times per second.
 const REFUSAL_LIFETIME: Duration = Duration::from_secs(5);
+const _: () = assert!(2 * lograft_net::REDIAL_INTERVAL.as_millis() < REFUSAL_LIFETIME.as_millis());
 
 const NEVER_DIALED: &str =
     "it has not connected to this member: check this member's peer URL and certificate";

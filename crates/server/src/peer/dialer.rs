@@ -40,6 +40,7 @@ const PREFACE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a peer may take for the two calls that authenticate this node.
 const DIALBACK_TIMEOUT: Duration = Duration::from_secs(5);
+const _: () = assert!(lograft_net::REDIAL_INTERVAL.as_millis() < TCP_TIMEOUT.as_millis());
 
 /// The maximum age of a link's TLS connection.
 ///

@@ -50,6 +50,9 @@ const PARTIAL_FILE_TTL: Duration = Duration::from_secs(120);
 
 /// How often the last acknowledgement is repeated as a keepalive while a received snapshot is verified and installed.
 const REPEAT: Duration = Duration::from_secs(1);
+// The sender must hear from a busy receiver, and a stream that was aborted must still find its partial file.
+const _: () = assert!(2 * REPEAT.as_millis() < super::transfer::STALL_TIMEOUT.as_millis());
+const _: () = assert!(IDLE_TIMEOUT.as_millis() < PARTIAL_FILE_TTL.as_millis());
 
 /// The maximum number of threads that verify a received snapshot, so that the other cores can keep serving requests.
 const CHECK_THREADS: usize = 2;

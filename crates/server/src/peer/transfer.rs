@@ -53,7 +53,7 @@ const WINDOW_BYTES: u64 = 2 << 20;
 /// A transfer is aborted after this long without an acknowledgement.
 ///
 /// 20 s: a worn-out disk may take seconds to flush, and sending the 2 MiB window at 100 KiB/s takes this long.
-const STALL_TIMEOUT: Duration = Duration::from_secs(20);
+pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The initial and maximum delay before a failed transfer is reported to the node, which then retries it.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(3200));

@@ -163,7 +163,7 @@ pub(super) async fn serve(mut port: Port, stream: Stream, stopping: watch::Recei
     let Some(tls) = port.socket.tls.clone() else {
         return serve_plaintext(port, stream, from, stopping).await;
     };
-    let handshakes = Arc::clone(&port.handshakes);
+    let handshakes = Arc::clone(&port.guards.handshakes);
     match handshakes.make(port.timeouts.first_bytes, tls.accept(stream, port.preferred_version())).await {
         // Only a node certificate may connect to the peer port. The peer CA may also have issued client certificates.
         Some(Ok(AcceptedStream::Tls(_, Some(shown))))
@@ -250,8 +250,8 @@ async fn serve_stream(
 
     let timeouts = port.timeouts;
     // The few connections beyond the limit carry probes, which the load of the others must not end.
-    let port_usage = if port.refusal.is_some() { Arc::default() } else { Arc::clone(&port.usage) };
-    let usage = Arc::new(ConnectionUsage::new(remote.from, Arc::clone(&port.throttled), port_usage));
+    let port_usage = if port.refusal.is_some() { Arc::default() } else { Arc::clone(&port.guards.usage) };
+    let usage = Arc::new(ConnectionUsage::new(remote.from, Arc::clone(&port.guards.throttled), port_usage));
     let http = http_for_port(&port, &usage);
     let retirement = retirement(&port);
     let preface = Preface::new(&port, Arc::clone(&usage));
@@ -287,7 +287,7 @@ async fn hold_handshake(port: &Port, stream: Box<dyn Duplex>) -> Option<Box<dyn 
     let mut stream = BufReader::with_capacity(PREFACE.len(), stream);
     let first = timeout(port.timeouts.first_bytes, stream.fill_buf()).await.ok()?.ok()?;
     let is_http_2 = first.starts_with(b"PRI");
-    if is_http_2 && port.refusal.is_some() && !port.overflow.admit_http_2() {
+    if is_http_2 && port.refusal.is_some() && !port.guards.overflow.admit_http_2() {
         debug!("closing HTTP/2 connection: too many are beyond the connection limit");
         return None;
     }
@@ -566,7 +566,7 @@ pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 impl Preface {
     fn new(port: &Port, usage: Arc<ConnectionUsage>) -> Self {
-        let without_tls = port.socket.tls.is_none().then(|| Arc::clone(&port.handshakes));
+        let without_tls = port.socket.tls.is_none().then(|| Arc::clone(&port.guards.handshakes));
         Self { matched: 0, spoken: Arc::default(), without_tls, frames: None, usage }
     }
 

@@ -119,7 +119,7 @@ impl hyper::service::Service<Request<Incoming>> for Handler {
         if let Some(port) = port
             && handshake.is_some()
         {
-            port.hosts.remove_library_origin(&mut request);
+            port.recipient.hosts.remove_library_origin(&mut request);
         }
         let allowed_origin = match port {
             // A browser presents its certificate for any page, which must not act as its owner.

@@ -1,19 +1,26 @@
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use lograft_client::{Error, Options, RawClient, TlsFiles, v1};
+use lograft_config::TlsPolicy;
+use lograft_net::tls::EXPIRED;
 use lograft_node::config::limits::Limits;
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, SanType};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::time::Instant;
 
 mod credentials;
 mod etcd;
 mod refusals;
 mod renewal;
 
+use super::credentials::parse;
+use super::peer_certificate::VERIFIED_WITHIN;
+use super::warnings::{DAY, WARNING, expiry_warning};
 use super::*;
 use crate::scripted_node;
 use crate::tls::ca::{CertificateAuthority, Folders, Pair, alternative_names, params, provide};

@@ -33,6 +33,30 @@ const LATE_WAIT: Duration = Duration::from_millis(250);
 
 /// The pause between two attempts of a starting node to reach a quorum.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
+// Even the shortest wait must have time for a second attempt.
+const _: () = assert!(RETRY_PAUSE.as_millis() < LATE_WAIT.as_millis());
+
+/// What a node knows about the connections with its peers.
+#[derive(Clone, Copy, Default)]
+struct Contacts {
+    voters: usize,
+    refusing_voters: usize,
+    is_unreached: bool,
+    has_unusable_certificate: bool,
+    was_ready: bool,
+}
+
+impl Contacts {
+    /// Returns whether the node counts as refused, as unreached, and as having an unusable certificate.
+    const fn obstacles(self) -> [bool; 3] {
+        // A problem with a certificate stops a rollout, but must not take a node away from the clients that it has.
+        [
+            self.refusing_voters > 0 && 2 * (self.voters - self.refusing_voters) <= self.voters,
+            !self.was_ready && self.is_unreached,
+            !self.was_ready && self.has_unusable_certificate,
+        ]
+    }
+}
 
 impl Service {
     /// Checks that the node is ready, by `deadline`. This needs no authentication.
@@ -112,14 +136,19 @@ impl Service {
         // majority serves without it.
         let have_all_started = status.members.iter().all(|member| member.feature_level > 0);
         let Reachability { refusals, unreached } = self.0.environment.reachability();
-        let voters: Vec<_> = status.members.iter().filter(|member| !member.learner).collect();
-        let possible = voters.iter().filter(|voter| !refusals.contains_key(&voter.id)).count();
-        // A problem with a certificate stops a rollout, but must not take a node away from the clients that it has.
-        let was_ready = self.0.was_ready.load(Ordering::Relaxed);
+        let voters = status.members.iter().filter(|member| !member.learner);
+        let contacts = Contacts {
+            voters: voters.clone().count(),
+            refusing_voters: voters.filter(|voter| refusals.contains_key(&voter.id)).count(),
+            is_unreached: unreached.is_some(),
+            has_unusable_certificate: self.0.environment.has_unusable_certificate(),
+            was_ready: self.0.was_ready.load(Ordering::Relaxed),
+        };
+        let [is_refused, is_unreached, has_unusable_certificate] = contacts.obstacles();
         Facts {
-            is_refused: !refusals.is_empty() && 2 * possible <= voters.len(),
-            is_unreached: !was_ready && unreached.is_some(),
-            has_unusable_certificate: !was_ready && self.0.environment.has_unusable_certificate(),
+            is_refused,
+            is_unreached,
+            has_unusable_certificate,
             is_stopping: self.handle().is_leaving(),
             has_data: self.has_data(status),
             is_caught_up: self.0.node.has_caught_up() && !self.handle().feed().is_lagging(),
@@ -190,5 +219,33 @@ pub(crate) const fn reason(why: NotReady) -> Reason {
         NotReady::NoQuorum | NotReady::Refused | NotReady::IsolatedLearner | NotReady::Unconfirmed => {
             Reason::NoLeader
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_is_refused_only_if_the_other_voters_form_no_majority() {
+        for (voters, refusing_voters, expected) in
+            [(1, 0, false), (2, 1, true), (3, 1, false), (3, 2, true), (4, 2, true), (5, 2, false)]
+        {
+            let contacts = Contacts { voters, refusing_voters, ..Contacts::default() };
+            assert_eq!(contacts.obstacles(), [expected, false, false], "{refusing_voters} of {voters}");
+        }
+    }
+
+    #[test]
+    fn one_peer_that_refuses_a_node_delays_its_start_but_does_not_end_its_service() {
+        let starting = Contacts {
+            voters: 3,
+            refusing_voters: 1,
+            is_unreached: true,
+            has_unusable_certificate: true,
+            was_ready: false,
+        };
+        assert_eq!(starting.obstacles(), [false, true, true]);
+        assert_eq!(Contacts { was_ready: true, ..starting }.obstacles(), [false; 3]);
     }
 }

@@ -7,7 +7,10 @@
 //! The task does not wait for a quorum. A watch starts at the revision that the node had when it received the request.
 //! Only a denial must be [confirmed](super::confirmations), and the other watches continue meanwhile.
 
+mod inbox;
+mod messages;
 mod outbox;
+mod progress;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::ready;
@@ -17,20 +20,25 @@ use std::time::Duration;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use lograft_actor::change_feed::{ChangeFeed, FeedError, WakeGroup};
 use lograft_admission::refusals::Refused;
-use lograft_admission::reservations::SMALL_BYTES;
 use lograft_admission::tenants::PoolPermit;
-use lograft_kv::{Change, EventFilter, HistoryStatus, KeyRange, Position, Watcher};
+use lograft_kv::{Change, HistoryStatus, KeyRange, Position, Watcher};
 use lograft_node::Header;
 use lograft_node::config::limits::KIB;
 use lograft_types::{Reason, Revision};
 use tokio::sync::watch;
 use tokio::task::coop::consume_budget;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::sleep_until;
+
+pub use messages::{WatchCommand, WatchEvents, WatchRefusal, WatchUpdate};
+
+use inbox::{Inbox, Request};
+use outbox::Outbox;
+use progress::{Facts, Progress};
 
 use super::confirmations::{Confirmations, Ticket};
 use super::copy_range;
 use super::driver::{POLL_COST_BYTES, Step, Watch};
-use super::large_revision::{FRAGMENT_BYTES, Fragment, LargeRevision, MeasureEvent};
+use super::large_revision::{FRAGMENT_BYTES, LargeRevision, MeasureEvent};
 use crate::access::authorizer::Permission;
 use crate::stream::StreamPermission;
 use crate::{Detail, Error, RequestContext, ResponsePermit, Service, validate};
@@ -42,97 +50,15 @@ const WATCH_BYTES: usize = 5 * KIB;
 /// cannot queue one. 2 MiB holds 10,000 requests with short keys.
 const BACKLOG_BYTES: usize = 2048 * KIB;
 
-/// A stream receives up to this many requests ahead of the one that it executes.
-const MAX_INBOX_REQUESTS: usize = 4096;
-
 /// A stream reads about this many bytes of events before it lets its client, and other tasks, catch up.
 const ROUND_BYTES: usize = 256 * KIB;
-
-/// Responses with events are passed on together up to this size, which is that of an HTTP/2 frame. A frame for each
-/// small response would cost both sides more than the response itself.
-const PACKED_BYTES: usize = 16 * KIB;
-
-/// A request on a stream of watches. `T` is passed back with the responses of a watch.
-#[derive(Clone, Debug)]
-pub enum WatchCommand<T> {
-    /// Starts a watch.
-    Create {
-        /// The watch's id; `None` for the next unused one, counted from 0.
-        id: Option<i64>,
-        /// The keys.
-        range: KeyRange,
-        /// The first revision to report, which may lie in the future; `None` for the next change.
-        start: Option<Revision>,
-        /// Which changes to report.
-        filter: EventFilter,
-        /// Whether to report progress whenever the watch had no event for `--watch-progress-notify-interval`.
-        progress: bool,
-        /// The front end's own data about the watch.
-        tag: T,
-    },
-    /// Ends a watch. An unknown id is ignored.
-    Cancel(i64),
-    /// Asks for the progress of the whole stream. Ignored if it has no watch, or one that starts in the future.
-    Progress,
-}
-
-/// A response on a stream of watches.
-#[derive(Clone, Debug)]
-pub enum WatchUpdate<T> {
-    /// A watch was started. Creations are answered in order.
-    Created(i64),
-    /// A watch was not started.
-    Refused(WatchRefusal),
-    /// One or more responses with events. Each has its own revision in place of the header's.
-    Events(Vec<WatchEvents>),
-    /// The header's revision has events of this measured size, which follow as fragments. No other response comes in
-    /// between.
-    LargeRevision(i64, T, usize),
-    /// The next events of a large revision.
-    Fragment(i64, T, Fragment),
-    /// The watch, or for `None` every watch, has been sent all events up to the header's revision.
-    Progress(Option<i64>),
-    /// A watch was canceled by the client.
-    Canceled(i64),
-    /// A watch has ended because the history lacks its next events. A new watch can start at this revision.
-    Compacted(i64, Revision),
-    /// A watch has ended with this error.
-    Failed(i64, Error),
-}
-
-/// Whole revisions of one watch's events.
-#[derive(Clone, Debug)]
-pub struct WatchEvents {
-    /// The watch's id.
-    pub id: i64,
-    /// The revision up to which the watch is complete.
-    pub revision: Revision,
-    /// The events; at least one.
-    pub changes: Vec<Change>,
-}
-
-/// The reason why a watch was not started.
-#[derive(Clone, Debug)]
-pub enum WatchRefusal {
-    /// The start revision is 0, which never existed.
-    InvalidStart,
-    /// The range contains no possible key.
-    EmptyRange,
-    /// Another watch of the stream has this id.
-    DuplicateId,
-    /// The request is invalid, is not permitted, or exceeds a limit.
-    Error(Error),
-}
 
 type Update<T> = (Header, WatchUpdate<T>);
 
 struct WatchSet<T> {
     service: Service,
     context: RequestContext,
-    /// `None` once the client has closed its side. The watches continue.
-    commands: Option<BoxStream<'static, Result<WatchCommand<T>, Error>>>,
-    /// The requests that are not executed yet. Clients match the responses to them by their order.
-    inbox: VecDeque<Request<T>>,
+    inbox: Inbox<T>,
     confirmations: Confirmations,
     auth_changes: watch::Receiver<()>,
     group: Arc<WakeGroup>,
@@ -140,32 +66,17 @@ struct WatchSet<T> {
     members: BTreeMap<u64, Member<T>>,
     subscriptions: BTreeMap<i64, u64>,
     next_id: i64,
-    /// The ranges of the watches that have ended since the outbox was last empty, by their id.
-    ended: BTreeMap<i64, KeyRange>,
     /// The members that are not asleep in the change feed.
     awake: VecDeque<u64>,
     /// The members that are neither asleep nor awake, because their denial is being confirmed.
     suspended: Vec<u64>,
-    outbox: VecDeque<(Update<T>, ResponsePermit)>,
-    /// The size of the events in the last [`WatchUpdate::Events`] that was queued.
-    packed_bytes: usize,
+    outbox: Outbox<T>,
     measure: MeasureEvent,
     /// The revision to send after the outbox and before anything else, with the subscription of its watch.
     large: Option<(u64, LargeRevision)>,
     /// The memory that the first member in `awake` has waited for.
     spare: ResponsePermit,
-    is_progress_wanted: bool,
-    next_periodic_progress: Instant,
-}
-
-struct Request<T> {
-    command: Result<WatchCommand<T>, Error>,
-    /// The node's revision when the request was received.
-    revision: Revision,
-    /// The confirmation that makes a denial of the request final.
-    ticket: Ticket,
-    /// Without memory, no further request is received until this one is executed.
-    memory: Option<PoolPermit>,
+    progress: Progress,
 }
 
 struct Member<T> {
@@ -214,25 +125,20 @@ impl Service {
         let set = WatchSet {
             service: self.clone(),
             context: context.next_step(),
-            commands: Some(commands.boxed()),
-            inbox: VecDeque::new(),
+            inbox: Inbox::new(commands.boxed()),
             confirmations: Confirmations::new(self.clone()),
             auth_changes: self.handle().feed().auth_changes(),
             group: Arc::default(),
             members: BTreeMap::new(),
             subscriptions: BTreeMap::new(),
             next_id: 0,
-            ended: BTreeMap::new(),
             awake: VecDeque::new(),
             suspended: Vec::new(),
-            outbox: VecDeque::new(),
-            packed_bytes: 0,
+            outbox: Outbox::new(),
             measure,
             large: None,
             spare: ResponsePermit::default(),
-            is_progress_wanted: false,
-            next_periodic_progress: Instant::now()
-                + Duration::from_millis(self.settings().progress_notify_ms),
+            progress: Progress::new(Duration::from_millis(self.settings().progress_notify_ms)),
         };
         let updates =
             stream::try_unfold(Box::new(set), |mut set| async { Ok(Some((set.next().await?, set))) });
@@ -274,21 +180,18 @@ impl<T: Clone + Send> WatchSet<T> {
         if let Some((subscription, large)) = self.large.take() {
             return self.queue_fragment(subscription, large).await;
         }
-        let can_receive = self.inbox.len() < MAX_INBOX_REQUESTS
-            && self.inbox.back().is_none_or(|last| last.memory.is_some() && last.command.is_ok());
+        let can_receive = self.inbox.can_receive();
         let can_execute = self.prepare_request();
-        let is_urgent = !self.awake.is_empty() || (self.is_progress_wanted && self.suspended.is_empty());
+        let is_urgent = !self.awake.is_empty() || (self.progress.is_wanted && self.suspended.is_empty());
         let group = &self.group;
         let woken = async {
             if !is_urgent {
                 group.woken().await;
             }
         };
-        let commands = &mut self.commands;
-        let command = async { commands.as_mut()?.next().await.or_else(|| commands.take().and(None)) };
         tokio::select! {
             biased;
-            Some(command) = command, if can_receive => self.receive(command),
+            Some(command) = self.inbox.next_command(), if can_receive => self.receive(command),
             result = self.confirmations.completed() => {
                 result?;
                 self.awake.extend(std::mem::take(&mut self.suspended));
@@ -299,7 +202,7 @@ impl<T: Clone + Send> WatchSet<T> {
                 self.round().await?;
                 consume_budget().await;
             }
-            () = sleep_until(self.next_periodic_progress), if !self.members.is_empty() => self.queue_periodic_progress(),
+            () = sleep_until(self.progress.next_periodic), if !self.members.is_empty() => self.queue_periodic_progress(),
             () = woken => self.round().await?,
         }
         Ok(())
@@ -311,7 +214,7 @@ impl<T: Clone + Send> WatchSet<T> {
             *range = copy_range(range);
             bytes += range.size_bytes();
         }
-        self.inbox.push_back(Request {
+        self.inbox.push(Request {
             command,
             revision: self.feed().present().revision,
             ticket: self.confirmations.ticket(),
@@ -327,11 +230,7 @@ impl<T: Clone + Send> WatchSet<T> {
     }
 
     async fn execute_next(&mut self) -> Result<(), Error> {
-        let Some(Request { command, revision, .. }) = self.inbox.pop_front() else { return Ok(()) };
-        if self.inbox.is_empty() {
-            // An idle stream keeps no buffer.
-            self.inbox.shrink_to_fit();
-        }
+        let Some(Request { command, revision, .. }) = self.inbox.pop() else { return Ok(()) };
 
         match command? {
             WatchCommand::Create { start: Some(start), .. } if start.get() == 0 => {
@@ -361,7 +260,7 @@ impl<T: Clone + Send> WatchSet<T> {
                     self.end(subscription, WatchUpdate::Canceled(id));
                 }
             }
-            WatchCommand::Progress => self.is_progress_wanted = true,
+            WatchCommand::Progress => self.progress.is_wanted = true,
         }
         Ok(())
     }
@@ -404,7 +303,7 @@ impl<T: Clone + Send> WatchSet<T> {
         // A client resumes a watch without a start revision after the revision in this header.
         let present = self.feed().present();
         let header = Header { revision: if start.is_none() { after } else { present.revision }, ..present };
-        self.outbox.push_back(((header, WatchUpdate::Created(id)), ResponsePermit::default()));
+        self.outbox.push(header, WatchUpdate::Created(id));
         self.subscriptions.insert(id, subscription);
         self.members.insert(
             subscription,
@@ -436,14 +335,14 @@ impl<T: Clone + Send> WatchSet<T> {
     }
 
     fn queue(&mut self, update: WatchUpdate<T>) {
-        self.outbox.push_back(((self.feed().present(), update), ResponsePermit::default()));
+        self.outbox.push(self.feed().present(), update);
     }
 
     /// Removes a watch and queues its last response, unless it has ended already.
     fn end(&mut self, subscription: u64, update: WatchUpdate<T>) {
         if let Some(member) = self.members.remove(&subscription) {
             self.subscriptions.remove(&member.id);
-            self.ended.insert(member.id, member.watch.subscription.watcher.range().clone());
+            self.outbox.record_end(member.id, member.watch.subscription.watcher.range().clone());
             self.queue(update);
         }
     }
@@ -465,7 +364,7 @@ impl<T: Clone + Send> WatchSet<T> {
         }
         // Progress needs a round that reaches every watch, even if all of them keep getting events.
         let max_bytes =
-            ROUND_BYTES + if self.is_progress_wanted { WATCH_BYTES * self.awake.len() } else { 0 };
+            ROUND_BYTES + if self.progress.is_wanted { WATCH_BYTES * self.awake.len() } else { 0 };
         let mut work_bytes = 0;
         while work_bytes < max_bytes
             && self.large.is_none()
@@ -478,13 +377,15 @@ impl<T: Clone + Send> WatchSet<T> {
             return Ok(());
         }
         self.spare = ResponsePermit::default();
-        if self.is_progress_wanted {
-            self.suspend_denied_watches();
+        if !self.progress.is_wanted {
+            return Ok(());
         }
-        if self.suspended.is_empty() && std::mem::take(&mut self.is_progress_wanted) {
-            let has_started = |member: &Member<T>| member.start <= Some(present.revision);
-            if !self.members.is_empty() && self.members.values().all(has_started) {
-                self.outbox.push_back(((present, WatchUpdate::Progress(None)), ResponsePermit::default()));
+        self.suspend_denied_watches();
+        if self.suspended.is_empty() {
+            self.progress.is_wanted = false;
+            if progress::is_due_for_stream(self.members.values().map(|member| member.start), present.revision)
+            {
+                self.outbox.push(present, WatchUpdate::Progress(None));
             }
         }
         Ok(())
@@ -605,19 +506,7 @@ impl<T: Clone + Send> WatchSet<T> {
     }
 
     fn queue_events(&mut self, events: WatchEvents, permit: ResponsePermit) {
-        let bytes = super::size_bytes(&events.changes);
-        // Small responses have no permits, so the memory of the watches must cover them all.
-        let max_bytes = PACKED_BYTES.min(self.members.len() * SMALL_BYTES);
-        if let Some(((_, WatchUpdate::Events(packed)), held)) = self.outbox.back_mut()
-            && self.packed_bytes + bytes <= max_bytes
-        {
-            packed.push(events);
-            held.merge(permit);
-            self.packed_bytes += bytes;
-            return;
-        }
-        self.outbox.push_back(((self.feed().present(), WatchUpdate::Events(vec![events])), permit));
-        self.packed_bytes = bytes;
+        self.outbox.push_events(self.feed().present(), events, permit, self.members.len());
     }
 
     /// Queues the next response of a large revision, unless its watch was canceled before the first.
@@ -632,7 +521,7 @@ impl<T: Clone + Send> WatchSet<T> {
         } else {
             WatchUpdate::LargeRevision(member.id, member.tag.clone(), large.unsent_bytes)
         };
-        self.outbox.push_back(((header, update), ResponsePermit::default()));
+        self.outbox.push(header, update);
         if large.unsent_bytes > 0 {
             self.large = Some((subscription, large));
         } else {
@@ -643,18 +532,18 @@ impl<T: Clone + Send> WatchSet<T> {
     }
 
     fn queue_periodic_progress(&mut self) {
-        self.next_periodic_progress =
-            Instant::now() + Duration::from_millis(self.service.settings().progress_notify_ms);
+        self.progress.restart_period();
         let present = self.collect_woken();
         self.suspend_denied_watches();
         for (subscription, member) in &mut self.members {
-            let is_quiet = !std::mem::take(&mut member.had_events) && member.sends_progress;
-            let has_started = member.start <= Some(present.revision);
-            if is_quiet && has_started && member.denial.is_none() && !self.awake.contains(subscription) {
-                self.outbox.push_back((
-                    (present, WatchUpdate::Progress(Some(member.id))),
-                    ResponsePermit::default(),
-                ));
+            let facts = Facts {
+                sends_progress: member.sends_progress,
+                had_events: std::mem::take(&mut member.had_events),
+                start: member.start,
+                may_lack_events: member.denial.is_some() || self.awake.contains(subscription),
+            };
+            if progress::is_due_for_watch(facts, present.revision) {
+                self.outbox.push(present, WatchUpdate::Progress(Some(member.id)));
             }
         }
     }

@@ -19,7 +19,7 @@ use crate::data_dir::takeover::{self, Owner, members, older_releases};
 const LINE_OVERHEAD_BYTES: u64 = 120;
 /// The four smallest segments of a log.
 const MIN_LOG_BYTES: u64 = 4 << 20;
-/// The disk space that "Sizing" in `docs/PERFORMANCE.md` recommends, in snapshots.
+/// The disk space that "Sizing" in `docs/guide/deployment.md` recommends, in snapshots.
 const RECOMMENDED_COPIES: u64 = 7;
 const MIN_RECOMMENDED_DISK_BYTES: u64 = 1_000_000_000;
 

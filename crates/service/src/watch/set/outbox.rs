@@ -1,21 +1,80 @@
-//! The check that every response of a stream of watches passes last. [`crate::stream`] knows only the permission of the
-//! whole stream, while each watch has its own.
+//! The queued responses of a stream of watches, and the check that each of them passes last. [`crate::stream`] knows
+//! only the permission of the whole stream, while each watch has its own.
 
+use std::collections::{BTreeMap, VecDeque};
+
+use lograft_admission::reservations::SMALL_BYTES;
 use lograft_kv::KeyRange;
+use lograft_node::Header;
+use lograft_node::config::limits::KIB;
 
-use super::{Update, WatchSet, WatchUpdate, is_transient};
+use super::{Update, WatchEvents, WatchSet, WatchUpdate, is_transient};
 use crate::access::authorizer::Permission;
+use crate::watch::size_bytes;
 use crate::{Error, ResponsePermit};
+
+/// Responses with events are passed on together up to this size, which is that of an HTTP/2 frame. A frame for each
+/// small response would cost both sides more than the response itself.
+const PACKED_BYTES: usize = 16 * KIB;
+
+pub(super) struct Outbox<T> {
+    queue: VecDeque<(Update<T>, ResponsePermit)>,
+    /// The size of the events in the last [`WatchUpdate::Events`] that was queued.
+    packed_bytes: usize,
+    /// The ranges of the watches that have ended since the queue was last empty, by their id.
+    ended: BTreeMap<i64, KeyRange>,
+}
+
+impl<T> Outbox<T> {
+    pub(super) const fn new() -> Self {
+        Self { queue: VecDeque::new(), packed_bytes: 0, ended: BTreeMap::new() }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.queue.is_empty()
+    }
+
+    pub(super) fn push(&mut self, header: Header, update: WatchUpdate<T>) {
+        self.queue.push_back(((header, update), ResponsePermit::default()));
+    }
+
+    pub(super) fn push_events(
+        &mut self,
+        header: Header,
+        events: WatchEvents,
+        permit: ResponsePermit,
+        watches: usize,
+    ) {
+        let bytes = size_bytes(&events.changes);
+        // Small responses have no permits, so the memory of the watches must cover them all.
+        let max_bytes = PACKED_BYTES.min(watches * SMALL_BYTES);
+        if let Some(((_, WatchUpdate::Events(packed)), held)) = self.queue.back_mut()
+            && self.packed_bytes + bytes <= max_bytes
+        {
+            packed.push(events);
+            held.merge(permit);
+            self.packed_bytes += bytes;
+            return;
+        }
+        self.queue.push_back(((header, WatchUpdate::Events(vec![events])), permit));
+        self.packed_bytes = bytes;
+    }
+
+    /// Remembers the range of a watch that has ended, to check its queued responses.
+    pub(super) fn record_end(&mut self, id: i64, range: KeyRange) {
+        self.ended.insert(id, range);
+    }
+}
 
 impl<T: Clone + Send> WatchSet<T> {
     /// Returns the next queued response. If that reveals something about a watch that has lost its permission, returns
     /// the end of that watch instead, and drops its responses.
     pub(super) async fn pop_authorized(&mut self) -> Result<Option<(Update<T>, ResponsePermit)>, Error> {
-        let Some(((_, update), _)) = self.outbox.front() else {
-            self.ended.clear();
+        let Some(((_, update), _)) = self.outbox.queue.front() else {
+            self.outbox.ended.clear();
             return Ok(None);
         };
-        let Some((id, range)) = self.denied_watch(update) else { return Ok(self.outbox.pop_front()) };
+        let Some((id, range)) = self.denied_watch(update) else { return Ok(self.outbox.queue.pop_front()) };
 
         // The client is in the middle of a revision, so no other response can follow.
         let is_partial = matches!(update, WatchUpdate::Fragment(..));
@@ -27,7 +86,7 @@ impl<T: Clone + Send> WatchSet<T> {
         if let Some(subscription) = self.subscriptions.remove(&id) {
             self.members.remove(&subscription);
         }
-        self.outbox.retain_mut(|((_, update), _)| update.retain_others(id));
+        self.outbox.queue.retain_mut(|((_, update), _)| update.retain_others(id));
         Ok(Some(((self.feed().present(), WatchUpdate::Failed(id, error)), ResponsePermit::default())))
     }
 
@@ -37,7 +96,7 @@ impl<T: Clone + Send> WatchSet<T> {
         let denied = |id: &i64| {
             let range = match self.subscriptions.get(id) {
                 Some(subscription) => self.members[subscription].watch.subscription.watcher.range(),
-                None => self.ended.get(id)?,
+                None => self.outbox.ended.get(id)?,
             };
             Permission::Read(range).check(&self.context, Some(&auth)).is_err().then(|| (*id, range.clone()))
         };
