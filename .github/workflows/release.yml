@@ -1,6 +1,6 @@
-# Builds the artifacts of a version tag, and drafts a release with them. Nothing is public until a maintainer publishes
-# the draft. Started by hand on a branch, it only builds. scripts/release has the steps, and CONTRIBUTING.md the
-# procedure.
+# Builds the artifacts of a version tag, and drafts a release with them if the release gate passes. Nothing is public
+# until a maintainer publishes the draft. Started by hand on a branch, it only builds. scripts/release has the steps,
+# and CONTRIBUTING.md the procedure.
 name: release
 
 on:
@@ -12,6 +12,10 @@ permissions:
   contents: read
 
 jobs:
+  gate:
+    if: github.ref_type == 'tag'
+    uses: ./.github/workflows/soak.yml
+
   build:
     strategy:
       matrix:
@@ -55,7 +59,7 @@ jobs:
 
   draft:
     if: github.ref_type == 'tag'
-    needs: [build, macos]
+    needs: [gate, build, macos]
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     permissions:

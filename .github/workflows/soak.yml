@@ -1,6 +1,7 @@
-# Runs scripts/soak: the parts whose subject a pull request changes, the release gate every night or when started by
-# hand, and all other parts every week. Besides the requirements of ci.yml, the runner needs conda-forge, /dev/loop* and
-# a kernel with ext4 and XFS: power cut tests shut down file systems on loop devices.
+# Runs scripts/soak: the parts whose subject a pull request changes, the release gate every night, for a release
+# and by hand, and all other parts every week. Besides the requirements of ci.yml, the runner needs conda-forge, /dev/loop* and
+# a kernel with ext4 and XFS: power cut tests shut down file systems on loop devices. The gate's test of the chart
+# also needs cgroup v1, so name such a runner in the variable SOAK_RUNNER.
 name: soak
 
 on:
@@ -9,6 +10,7 @@ on:
     - cron: "17 1 * * *"
     - cron: "17 3 * * 6"
   workflow_dispatch:
+  workflow_call:
 
 permissions:
   contents: read
@@ -20,7 +22,7 @@ concurrency:
 
 jobs:
   soak:
-    runs-on: ubuntu-latest
+    runs-on: ${{ vars.SOAK_RUNNER || 'ubuntu-latest' }}
     timeout-minutes: 360
     container:
       image: rust:1.95-bookworm
@@ -50,7 +52,7 @@ jobs:
       - run: scripts/install-tools
         if: github.event_name != 'pull_request'
       - run: scripts/soak
-        if: github.event_name == 'workflow_dispatch' || github.event.schedule == '17 1 * * *'
+        if: github.event_name != 'pull_request' && github.event.schedule != '17 3 * * 6'
       - run: scripts/instructions
         if: github.event.schedule == '17 1 * * *' && !cancelled()
       - run: scripts/soak --scheduled
