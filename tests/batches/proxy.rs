@@ -12,6 +12,7 @@ use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper::{HeaderMap, Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use lograft_client::Reason;
 use lograft_harness::TIMEOUT;
 use lograft_harness::etcd::Etcd;
 use lograft_proto::{DESCRIPTOR_SET, OUTCOME, v1};
@@ -23,6 +24,7 @@ use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
+use tonic_types::{ErrorDetails, StatusExt};
 
 /// The keys in one page, or in one batch of a deletion.
 pub(super) const LIMIT: usize = 2;
@@ -121,6 +123,12 @@ impl Proxy {
         match request.uri().path().rsplit('/').next() {
             // The client then sends each batch as a call of its own.
             Some("Pipeline") => return Ok(Status::unimplemented("").into_http()),
+            // An import then takes several transactions.
+            Some("Apply") => {
+                let details =
+                    ErrorDetails::with_error_info(Reason::RequestTooLarge.as_str(), Reason::DOMAIN, []);
+                return Ok(Status::with_error_details(Code::InvalidArgument, "", details).into_http());
+            }
             Some(name) if name == self.method.name() => {}
             _ => return Ok(self.forward(request.map(Body::new)).await),
         }

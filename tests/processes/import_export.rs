@@ -591,8 +591,8 @@ async fn a_user_needs_permissions_only_for_the_imported_keys() {
 
     store.fails("export --token-file ann", "", ERROR, "lacks permission");
     store.fails("import - --token-file ann", r#"{"app/a":1,"secret":1}"#, ERROR, "lacks permission");
-    let (code, report, _) = finish(store.spawn("import - --token-file ann", r#"{"app/a":1,"shared/a":1}"#));
-    assert_eq!((code, report.as_str()), (ERROR, "incomplete: 0 added, 0 changed, 0 unchanged, 0 removed\n"));
+    store.fails("import - --token-file ann", r#"{"app/a":1,"shared/a":1}"#, ERROR, "lacks permission");
+    assert_eq!(store.ok("get app/a --token-file ann", ""), "");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -121,10 +121,10 @@ async fn permissions_come_first_and_a_refusal_reveals_nothing_unreadable() {
     for line in [
         "role set root --operator",
         "user set root root",
-        "token new root --file root",
+        "token new root root",
         "role set reader --read app/",
         "user set reader reader",
-        "token new reader --file reader",
+        "token new reader reader",
         "role set writer --write app/db/",
         "user set writer writer",
     ] {

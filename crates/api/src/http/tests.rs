@@ -335,7 +335,7 @@ async fn unknown_ambiguous_and_mistyped_parameters_are_rejected() {
             "PUT",
             "/v1/kv/k?ex=5",
             "unknown parameter \"ex\"; supported parameters: if_mod_revision, prev_kv, lease, if_lease, keep_lease, \
-             keep_value, ttl, ttl_ms, issued_revision",
+             keep_value, ttl, ttl_ms, issued_revision, message",
         ),
         ("GET", "/v1/status?x", r#"unknown parameter "x"; supported parameters: none"#),
         ("POST", "/v1/leases?ttl_ms=5000&name=%ff", "name is not UTF-8: the byte at offset 0 is invalid"),

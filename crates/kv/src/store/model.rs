@@ -110,7 +110,7 @@ impl Model {
         if plain.feature().is_some_and(|feature| !store.is_enabled(feature)) {
             return Outcome { revision: self.revision(), effect: Effect::Refused(Refusal::UpgradeRequired) };
         }
-        if let Some(refusal) = self.auth_refusal(user_ref, plain) {
+        if let Some(refusal) = self.auth_refusal(user_ref, plain.inner()) {
             return Outcome { revision: self.revision(), effect: Effect::Refused(refusal) };
         }
         let Some(request_id) = request_id else { return self.run_within_quota(store, user, plain) };
@@ -153,7 +153,7 @@ impl Model {
 
     fn run_within_quota(&mut self, store: &Store, user: Option<&str>, command: &Command) -> Outcome {
         let before = self.clone();
-        let outcome = self.run_one(store, user, command);
+        let outcome = self.run_one(store, user, command.inner());
         let access = before.auth.access();
         let roles = user.and_then(|user| access.users.get(user)).filter(|_| access.enabled);
         for name in roles.into_iter().flat_map(|user| &user.roles) {
