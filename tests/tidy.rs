@@ -403,14 +403,14 @@ fn tuple_bindings_are_distinguished_from_other_patterns() {
 fn the_tests_named_in_the_security_policy_exist() {
     let texts = texts();
     let (_, promises) =
-        texts.iter().find(|(name, _)| name.ends_with("docs/security-tests.md")).expect("the file exists");
+        texts.iter().find(|(name, _)| name.ends_with("tests/security-tests.md")).expect("the file exists");
     let names = promises.split('`').skip(1).step_by(2).filter(|name| name.matches('_').count() > 2);
     let names: Vec<_> = names.collect();
     assert!(names.len() > 20, "{names:?}");
     for name in names {
         let declared = format!("fn {name}(");
         let exists = texts.iter().any(|(file, text)| file.ends_with(".rs") && text.contains(&declared));
-        assert!(exists, "docs/security-tests.md names a test that does not exist: {name}");
+        assert!(exists, "tests/security-tests.md names a test that does not exist: {name}");
     }
 }
 

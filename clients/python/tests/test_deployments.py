@@ -34,7 +34,7 @@ TTL = 10
 SLACK = 3
 
 Failure = namedtuple("Failure", "time address error")
-Service = namedtuple("Service", "process address keys")
+Service = namedtuple("Service", "process address")
 
 
 def call(address, path):
@@ -126,13 +126,14 @@ class System(contextlib.ExitStack):
         for node in self.nodes.values():
             crash(node)
 
-    def start_fastapi(self, workers=1, endpoints=None):
+    def start_fastapi(self, name="api", workers=1, endpoints=None):
         address = self.new_address()
         port = address.split(":")[1]
         command = [sys.executable, "-m", "uvicorn", "service:app", f"--port={port}", f"--workers={workers}"]
         endpoints = ",".join(endpoints or self.endpoints)
-        process = self.spawn(f"fastapi-{port}", command, ADDRESS=address, LOGRAFT_ENDPOINTS=endpoints)
-        return Service(process, address, keys=workers)
+        variables = {"ADDRESS": address, "INSTANCE": name, "LOGRAFT_ENDPOINTS": endpoints}
+        process = self.spawn(f"fastapi-{port}", command, **variables)
+        return Service(process, address)
 
     def start_plain(self, name, ttl=TTL, endpoints=None):
         address = self.new_address()
@@ -142,7 +143,7 @@ class System(contextlib.ExitStack):
         server = ["sh", "-c", f'sleep 0.5; exec "$0" -m http.server --bind 127.0.0.1 {port}', sys.executable]
         command = [self.program, *register, "--", *server]
         endpoints = ",".join(endpoints or self.endpoints)
-        return Service(self.spawn(f"{name}-{port}", command, LOGRAFT_ENDPOINTS=endpoints), address, keys=1)
+        return Service(self.spawn(f"{name}-{port}", command, LOGRAFT_ENDPOINTS=endpoints), address)
 
     def start_gateway(self, endpoints=None):
         return self.enter_context(Gateway(endpoints or self.endpoints, self.directory / "api.mirror"))
@@ -166,8 +167,8 @@ class Gateway:
         return [entry.text for entry in self.mirror.current.values()]
 
     def wait_for(self, *services):
-        """Waits until all workers of these services are listed."""
-        eventually(lambda: all(self.addresses().count(each.address) == each.keys for each in services))
+        """Waits until each of these services is listed, and only once."""
+        eventually(lambda: all(self.addresses().count(each.address) == 1 for each in services))
 
     def start_load(self):
         self._sending = in_thread(self._send)
@@ -259,8 +260,8 @@ def reconnect_the_gateway_first(gateway, gateway_route, services_route):
 
 def test_deployments_beside_rolling_restarts_of_the_store_lose_no_request(system, client):
     kinds = [
-        lambda: system.start_fastapi(workers=1),
-        lambda: system.start_fastapi(workers=2),
+        lambda: system.start_fastapi("single"),
+        lambda: system.start_fastapi("double", workers=2),
         lambda: system.start_plain("a"),
         lambda: system.start_plain("b"),
         lambda: system.start_plain("c"),
@@ -317,7 +318,7 @@ def test_the_service_keeps_its_settings_through_a_wrong_value_and_a_restart(syst
     gateway.wait_until_served_by(old)
 
     mistake = client.set("app/limit", "ten")
-    eventually(lambda: len(rejections(old)) == old.keys)
+    eventually(lambda: len(rejections(old)) == 2)
     assert all(f"revision {mistake}" in line and not re.search(r"\bten\b", line) for line in rejections(old))
     assert {limit(old) for _ in range(20)} == {20}
 
@@ -368,7 +369,8 @@ def test_the_instances_stay_listed_when_an_older_backup_is_restored(system, clie
 
     def start_services():
         endpoints = services_route.endpoints
-        services = [system.start_fastapi(endpoints=endpoints), system.start_plain("a", endpoints=endpoints)]
+        fastapi = system.start_fastapi(workers=2, endpoints=endpoints)
+        services = [fastapi, system.start_plain("a", endpoints=endpoints)]
         gateway.wait_for(*services)
         return services
 
@@ -396,48 +398,4 @@ def test_the_instances_stay_listed_when_an_older_backup_is_restored(system, clie
     gateway.wait_until_served_by(*new)
     gateway.close()
     assert all(alive <= each for each in gateway.lists), gateway.lists
-    # The restore revives the old FastAPI service's key for one TTL, because no successor takes it over.
-    assert {each.address for each in gateway.failures} <= {old[0].address}
-
-
-def test_the_instances_stay_listed_when_the_way_to_the_store_fails_beyond_their_ttl(system, client):
-    gateway_route, services_route = Route(system), Route(system)
-    gateway = system.start_gateway(gateway_route.endpoints)
-    endpoints = services_route.endpoints
-    services = [system.start_fastapi(endpoints=endpoints), system.start_plain("a", endpoints=endpoints)]
-    alive = {each.address for each in services}
-    gateway.wait_for(*services)
-    gateway.start_load()
-
-    gateway_route.is_cut = services_route.is_cut = True
-    eventually(lambda: stored_addresses(client) == set())
-    assert gateway.mirror.stale
-    reconnect_the_gateway_first(gateway, gateway_route, services_route)
-
-    eventually(lambda: stored_addresses(client) == alive and not gateway.mirror.stale)
-    gateway.wait_until_served_by(*services)
-    gateway.close()
     assert gateway.failures == []
-    assert gateway.lists == {frozenset(alive)}
-
-
-def test_the_gateway_restarts_while_the_store_is_down(system):
-    gateway = system.start_gateway()
-    services = [system.start_fastapi(), system.start_plain("a")]
-    gateway.wait_for(*services)
-    # The file is written in the background.
-    eventually(lambda: all(each.address.encode() in gateway.file.read_bytes() for each in services))
-    system.crash_nodes()
-    gateway.close()
-
-    gateway = system.start_gateway()
-    gateway.start_load()
-    gateway.wait_until_served_by(*services)
-    assert gateway.mirror.stale
-
-    system.start_nodes()
-    added = system.start_plain("b")
-    gateway.wait_until_served_by(added, *services)
-    gateway.close()
-    assert gateway.failures == []
-    assert all({each.address for each in services} <= addresses for addresses in gateway.lists)

@@ -1,5 +1,7 @@
 //! Generates the flags and exit codes in `docs/reference/`.
 
+use std::collections::BTreeMap;
+
 use clap::{Arg, ArgAction, Command};
 use lograft_config::{Kind, SETTINGS, env_name};
 use lograft_fuzz_helpers::reference;
@@ -86,12 +88,18 @@ fn serve_flags() -> String {
 }
 
 /// Describes the subcommands below `parent`, without the settings of `serve` and the unmodified client flags.
-fn subcommands(parent: &Command, path: &str, client: &[String]) -> String {
+/// `described` has the flags of earlier subcommands, each with the first that has it. Later ones only name the flag.
+fn subcommands(
+    parent: &Command,
+    path: &str,
+    client: &[String],
+    described: &mut BTreeMap<String, String>,
+) -> String {
     let mut text = String::new();
     for command in parent.get_subcommands().filter(|command| !command.is_hide_set()) {
         let path = format!("{path} {}", command.get_name());
         if command.is_subcommand_required_set() {
-            text += &subcommands(command, &path, client);
+            text += &subcommands(command, &path, client, described);
             continue;
         }
         let aliases: String = command.get_visible_aliases().map(|alias| format!(", `{alias}`")).collect();
@@ -101,12 +109,25 @@ fn subcommands(parent: &Command, path: &str, client: &[String]) -> String {
         if matches!(path.trim(), "serve" | "config") {
             continue;
         }
-        let args = command.get_arguments().filter(|arg| !arg.is_positional() && !arg.is_hide_set());
-        let args: String = args.map(describe).filter(|arg| !client.contains(arg)).collect();
+        let mut args = String::new();
+        let mut repeated: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for arg in command.get_arguments().filter(|arg| !arg.is_positional() && !arg.is_hide_set()) {
+            let description = describe(arg);
+            if let Some(first) = described.get(&description) {
+                let long = arg.get_long().expect("every flag has a long name");
+                repeated.entry(first.clone()).or_default().push(format!("`--{long}`"));
+            } else if !client.contains(&description) {
+                args += &description;
+                described.insert(description, path.trim().to_owned());
+            }
+        }
+        for (first, flags) in repeated {
+            args += &item(&format!("{}: see `{first}`", flags.join(", ")));
+        }
         if !args.is_empty() {
             text += &format!("\n{args}");
         }
-        text += &subcommands(command, &path, client);
+        text += &subcommands(command, &path, client, described);
     }
     text
 }
@@ -119,7 +140,7 @@ fn the_reference_lists_every_flag() {
     reference::check("flags.md", "global", &global);
     reference::check("flags.md", "serve", &serve_flags());
     reference::check("flags.md", "client", &client.concat());
-    reference::check("flags.md", "subcommands", &subcommands(&program, "", &client));
+    reference::check("flags.md", "subcommands", &subcommands(&program, "", &client, &mut BTreeMap::new()));
 }
 
 #[test]
