@@ -359,10 +359,7 @@ async fn a_copied_directory_does_not_run_in_place_of_its_frozen_original() {
     cluster.nodes[1].start();
     cluster.nodes[1].eventually_status().await;
     cluster.nodes[0].kill();
-    // A leader remembers only acknowledgements of committed entries, and the first may precede its own flush.
-    for _ in 0..2 {
-        cluster.nodes[2].eventually_sets("kept", "yes").await;
-    }
+    cluster.nodes[2].eventually_sets("kept", "yes").await;
     cluster.nodes[1].freeze();
     copy.start();
     is_outdated(&mut copy);

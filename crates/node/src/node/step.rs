@@ -173,6 +173,7 @@ impl Node {
         if self.raft.commit() > commit {
             self.peers.last_of_majority = by;
         }
+        self.peers.record_acknowledgements(&self.raft);
     }
 
     pub(super) fn on_peer_request(
@@ -306,7 +307,6 @@ impl Node {
             self.snapshots.transfer_answered(from, term, installed);
         }
         self.acknowledged(from, Input::Response { from, response }, effects);
-        self.peers.acknowledged(&envelope, &self.raft, self.applier.commit());
     }
 
     /// Handles a peer's handshake. The peer need not be a known member: a later configuration may have added it.

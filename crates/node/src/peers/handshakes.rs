@@ -238,17 +238,19 @@ impl Peers {
         self.records.get(&id).is_some_and(|known| known.last_contact_ms >= Some(since_ms))
     }
 
-    /// On the leader: records the last entry that a peer has acknowledged. Only committed entries count, because they
-    /// are never replaced.
-    pub(crate) fn acknowledged(&mut self, envelope: &Envelope, raft: &Raft, commit: LogIndex) {
-        let Some((match_index, _)) = raft.progress(envelope.from) else { return };
-        let index = match_index.min(commit);
-        if let Some(PeerRecord { watermark, .. }) = self.records.get_mut(&envelope.from)
-            && watermark.incarnation == envelope.incarnation
-            && index > watermark.acknowledged.index
-            && let Ok(term) = raft.term_at(index)
-        {
-            watermark.acknowledged = EntryId::new(term, index);
+    /// On the leader: records the last entry that each peer has acknowledged. Only committed entries count, because they
+    /// are never replaced. An entry may be committed later, by another member's flush.
+    pub(crate) fn record_acknowledgements(&mut self, raft: &Raft) {
+        for (id, PeerRecord { watermark, .. }) in &mut self.records {
+            let Some((match_index, _)) = raft.progress(*id) else { continue };
+            let index = match_index.min(raft.commit());
+            // Without a message in this term, the acknowledgement is that of another data directory.
+            if watermark.term == raft.term()
+                && index > watermark.acknowledged.index
+                && let Ok(term) = raft.term_at(index)
+            {
+                watermark.acknowledged = EntryId::new(term, index);
+            }
         }
     }
 

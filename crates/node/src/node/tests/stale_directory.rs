@@ -23,6 +23,19 @@ fn a_leader_remembers_the_term_and_the_committed_entries_that_a_follower_has_ack
 }
 
 #[test]
+fn an_acknowledgement_counts_once_the_leaders_own_flush_commits_its_entry() {
+    let mut bench = three_nodes();
+    bench.turn([handshake(N2, level::CURRENT)]);
+    bench.elect();
+    bench.ask(set("k", "v"));
+    let last = bench.node.raft().last();
+    bench.acknowledge(N2);
+    assert!(bench.node.watermark_of(N2).acknowledged < last, "the entry is not committed yet");
+    bench.persist();
+    assert_eq!(bench.node.watermark_of(N2).acknowledged, last);
+}
+
+#[test]
 fn a_pre_vote_does_not_raise_the_disk_watermark() {
     let mut bench = three_nodes();
     bench.turn([handshake(N2, level::CURRENT)]);
