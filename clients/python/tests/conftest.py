@@ -55,6 +55,8 @@ def other(endpoint, monkeypatch):
     with lograft.Client(timeout=TIMEOUT) as client:
         for prefix in {entry.key_bytes[:1] for entry in client.list()}:
             client.delete_prefix(prefix)
+        for schema in client.schemas():
+            client.delete_schema(schema.prefix)
         yield client
 
 

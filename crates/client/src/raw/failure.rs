@@ -100,6 +100,12 @@ impl Failure {
         is_temporary && !is_local(status) && is_not_applied(status)
     }
 
+    /// Whether the node refused the request for an overload, without any effect.
+    pub(super) fn is_overloaded(&self) -> bool {
+        self.status()
+            .is_some_and(|status| reason(status) == Some(Reason::Overloaded) && is_not_applied(status))
+    }
+
     pub(super) fn is_rate_limited(&self) -> bool {
         self.status().and_then(reason) == Some(Reason::RateLimited)
     }

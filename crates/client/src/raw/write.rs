@@ -266,7 +266,7 @@ impl RawClient {
                 Err(failures) => return Err(attempts.into_error(&failures)),
             };
             let address = self.endpoints[at].address();
-            let until = attempts.next_deadline();
+            let until = attempts.begin();
             let encoded = attempts.message.encoded();
             match self.call(at, &connection, call, encoded, until, deadline).await {
                 Ok(answer) => {
@@ -303,6 +303,8 @@ struct Attempts<'a> {
     backoff: Backoff,
     /// The timeout for the next attempt, if the write is retryable.
     attempt_timeout: Duration,
+    /// When the current attempt began, if it has less time than the whole write.
+    shortened_since: Option<Instant>,
     /// Whether an attempt was rejected temporarily.
     was_rejected: bool,
     /// The error of the last attempt that may have been applied.
@@ -330,6 +332,7 @@ impl<'a> Attempts<'a> {
             begun: Instant::now(),
             backoff: Backoff::new(deadline),
             attempt_timeout: FIRST_ATTEMPT_TIMEOUT,
+            shortened_since: None,
             was_rejected: false,
             unknown: None,
             logger: &client.logger,
@@ -340,14 +343,22 @@ impl<'a> Attempts<'a> {
         self.was_rejected || self.unknown.is_some()
     }
 
-    /// The deadline for the next attempt.
-    fn next_deadline(&self) -> Instant {
-        let deadline = self.backoff.deadline;
-        if self.is_repeatable && self.message.can_recover_response() {
-            deadline.min(Instant::now() + self.attempt_timeout)
-        } else {
-            deadline
-        }
+    /// Begins an attempt, and returns its deadline.
+    fn begin(&mut self) -> Instant {
+        let now = Instant::now();
+        let end = now + self.attempt_timeout;
+        let is_shortened =
+            self.is_repeatable && self.message.can_recover_response() && end < self.backoff.deadline;
+        self.shortened_since = is_shortened.then_some(now);
+        if is_shortened { end } else { self.backoff.deadline }
+    }
+
+    /// Whether the attempt ran out of time in a queue, of this client or of the node. A node that refuses a write for
+    /// any other overload does so at once.
+    fn has_timed_out_in_queue(&self, failure: &Failure) -> bool {
+        let has_waited =
+            self.shortened_since.is_some_and(|since| since.elapsed() >= self.attempt_timeout / 2);
+        matches!(failure, Failure::Queued(_)) || has_waited && failure.is_overloaded()
     }
 
     /// Records a failed attempt on a connection. Returns the error of the write if no other attempt may follow.
@@ -360,7 +371,7 @@ impl<'a> Attempts<'a> {
                 self.was_rejected = true;
             }
             // The retry joins the end of the queue, so it needs more time.
-            _ if matches!(failure, Failure::Queued(_)) && has_time => {
+            _ if self.has_timed_out_in_queue(failure) && has_time => {
                 self.was_rejected = true;
                 self.attempt_timeout *= 2;
             }
@@ -423,7 +434,33 @@ fn still_unknown(unknown: Cause, retry: &Error) -> Error {
 
 #[cfg(test)]
 mod tests {
+    use tonic::{Code, Status};
+    use tonic_types::{ErrorDetails, StatusExt};
+
     use super::*;
+    use crate::{Client, Reason};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_write_whose_turn_did_not_come_within_one_attempt_gets_the_rest_of_its_time() {
+        let details = ErrorDetails::with_error_info(Reason::Overloaded.as_str(), Reason::DOMAIN, []);
+        let mut status = Status::with_error_details(Code::ResourceExhausted, "", details);
+        status.metadata_mut().insert(lograft_proto::OUTCOME, "not-applied".parse().unwrap());
+        let overloaded = Failure::Status(status);
+        let client = Client::connect("n1:2379").unwrap();
+
+        for (timeout_ms, waited_ms, is_retried) in [(5000, 800, true), (5000, 1, false), (1000, 800, false)] {
+            let mut set = v1::SetRequest::default();
+            let deadline = Instant::now() + Duration::from_millis(timeout_ms);
+            let mut attempts = Attempts::new(client.raw(), &mut set, deadline);
+            attempts.begin();
+            tokio::time::advance(Duration::from_millis(waited_ms)).await;
+            assert_eq!(
+                attempts.record("n1", &overloaded).is_ok(),
+                is_retried,
+                "{waited_ms} of {timeout_ms} ms"
+            );
+        }
+    }
 
     #[test]
     fn ordered_lease_ids_are_neighbors_but_not_equal() {
