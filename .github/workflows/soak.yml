@@ -22,7 +22,7 @@ concurrency:
 
 jobs:
   soak:
-    runs-on: ${{ vars.SOAK_RUNNER || 'ubuntu-latest' }}
+    runs-on: ${{ github.event_name != 'pull_request' && vars.SOAK_RUNNER || 'ubuntu-latest' }}
     timeout-minutes: 360
     container:
       image: rust:1.95-bookworm

@@ -12,7 +12,7 @@ mod messages;
 mod outbox;
 mod progress;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
@@ -535,12 +535,13 @@ impl<T: Clone + Send> WatchSet<T> {
         self.progress.restart_period();
         let present = self.collect_woken();
         self.suspend_denied_watches();
+        let awake: BTreeSet<u64> = self.awake.iter().copied().collect();
         for (subscription, member) in &mut self.members {
             let facts = Facts {
                 sends_progress: member.sends_progress,
                 had_events: std::mem::take(&mut member.had_events),
                 start: member.start,
-                may_lack_events: member.denial.is_some() || self.awake.contains(subscription),
+                may_lack_events: member.denial.is_some() || awake.contains(subscription),
             };
             if progress::is_due_for_watch(facts, present.revision) {
                 self.outbox.push(present, WatchUpdate::Progress(Some(member.id)));
