@@ -210,7 +210,7 @@ pub enum CliCommand {
     Txn(TxnArgs),
     /// Write keys and values to stdout as JSON lines, JSON, YAML or an env file
     Export(ExportArgs),
-    /// Load keys from an export, a YAML, JSON or env file, Consul, etcd or a backup
+    /// Load keys from an export, a configuration file, Consul, etcd or a backup
     Import(ImportArgs),
     /// Set, print, list or delete the JSON Schemas that the keys of prefixes must fit
     #[command(subcommand, after_help = SCHEMA_NOTES)]

@@ -33,7 +33,7 @@ fn item(text: &str) -> String {
 }
 
 fn value_name(arg: &Arg) -> String {
-    arg.get_value_names().map_or(arg.get_id().as_str().to_uppercase(), |names| names[0].to_string())
+    arg.get_value_names().map_or(arg.get_id().as_str().to_uppercase(), |names| names.join(" "))
 }
 
 /// Formats a positional argument for a usage line, with a leading space.

@@ -24,7 +24,7 @@ use super::revocation::Revoked;
 const READABLE_BY_OTHERS: u32 = 0o004;
 
 /// The parsed contents of a port's TLS files.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Credentials {
     pub(super) server: Arc<ServerConfig>,
     /// The configuration for connecting to other nodes.

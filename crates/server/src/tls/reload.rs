@@ -14,6 +14,7 @@ use tracing::{info, warn};
 
 use super::Tls;
 use super::credentials::load;
+use super::revocation::Revoked;
 use super::warnings::DAY;
 
 /// How often the TLS files are checked for changes.
@@ -96,6 +97,7 @@ impl Tls {
                 }
             }
             Err(error) => {
+                self.refresh_revocations();
                 let rejection = format!(
                     "the new TLS files cannot be used, so the old ones stay in use; fix them before the node \
                      restarts: {error}"
@@ -106,6 +108,18 @@ impl Tls {
                     warn!("{rejection}");
                 }
             }
+        }
+    }
+
+    /// Reloads only the revocation list, which must not wait until the other files are repaired.
+    fn refresh_revocations(&self) {
+        let Some(Ok(revoked)) = self.files.crl.as_deref().map(Revoked::load) else { return };
+        let mut current = lock(&self.current);
+        if revoked != current.loaded.revoked {
+            Arc::make_mut(&mut current.loaded).revoked = revoked;
+            drop(current);
+            info!("reloaded the revocation list");
+            self.replaced.send_replace(());
         }
     }
 }

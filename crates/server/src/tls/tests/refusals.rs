@@ -111,6 +111,24 @@ async fn a_revoked_leaf_or_intermediate_is_refused_in_both_directions() {
     }
 }
 
+#[test]
+fn a_broken_certificate_file_delays_no_revocation() {
+    let dir = tempfile::tempdir().unwrap();
+    let list = dir.path().join("crl");
+    fs::write(&list, revocation_list(1).der()).unwrap();
+    let files =
+        PortTls { crl: Some(list.clone()), ..with_intermediate(dir.path(), marked_as_ca(), marked_as_ca()) };
+    let port = load_port(files.clone()).unwrap();
+    let before = port.loaded();
+
+    fs::write(&files.cert, "broken").unwrap();
+    fs::write(&list, revocation_list(LEAF_SERIAL).der()).unwrap();
+    port.refresh(false);
+    assert!(before.accepts(&before.chain) && !port.loaded().accepts(&before.chain));
+    assert!(!port.loaded().accepts_same(&before), "open connections are verified again");
+    assert!(port.warnings().concat().contains("the old ones stay in use"));
+}
+
 #[tokio::test]
 async fn a_connection_ends_when_its_ca_or_its_intermediate_expires() {
     let ends = async |root: CertificateParams, middle: CertificateParams| {
