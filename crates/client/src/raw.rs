@@ -462,9 +462,11 @@ impl RawClient {
             let now = Instant::now();
             let time_slice = deadline.saturating_duration_since(now) / (left + 2);
             let latest = tried.last().map(|(at, _)| &self.endpoints[*at]);
+            // A connected endpoint further on is one that the client is leaving. It must not win against a distant one.
+            let is_leaving = untried.clone().any(|at| self.endpoints[at].is_connected());
             let is_slow = async {
                 sleep_until(now + SLOW_CONNECTION_AFTER.min(time_slice)).await;
-                if latest.is_some_and(Endpoint::is_connected) {
+                if is_leaving || latest.is_some_and(Endpoint::is_connected) {
                     sleep_until(now + SLOW_AFTER.min(time_slice)).await;
                 }
             };

@@ -21,6 +21,11 @@ fn pass(workload: &str) {
 }
 
 #[test]
+fn a_distant_clients_watch_leaves_a_node_that_is_cut_off() {
+    run(&["keys", "--seed", "1772000003", "--seeds", "1", "--jobs", "1"]);
+}
+
+#[test]
 fn acknowledged_writes_survive_the_whole_cluster_lifecycle() {
     pass("lifecycle");
 }
