@@ -478,7 +478,7 @@ def test_import_shows_its_plan_and_spares_changed_keys(page, cluster):
     assert cluster.run("export", "--prefix", "in/") == exported
 
     import_file(page, cluster, b'{"key":"in/a","value":"1"}\n{"key":"in/b"}\n')
-    page.wait_for_text("dialog", 'Line 2: expected either "value" or "value64"')
+    page.wait_for_text("dialog", 'Line 2: a line needs either "value" or "value64"')
     page.press("Cancel")
 
     document = {"in/a": {"n": 12345678901234567890}, "in/raced": "mine", "in/many/1": "", "elsewhere": "x"}

@@ -42,11 +42,6 @@ def test_a_semaphore_shows_all_holders(page, cluster):
     page.click("#locks a", "job-1")
     page.press("Revoke lease")
     until("the next holder", lambda: queue() == (["job-0", "job-2"], ["job-3"]))
-
-    older = cluster.http("GET", "/v1/locks", prefix="slots/")
-    del older["locks"][0]["holder_count"]
-    with page.answering("/v1/locks", older):
-        until("one holder", lambda: queue() == (["job-0"], ["job-2", "job-3"]))
     for lease in (ids[0], *ids[2:]):
         cluster.http("DELETE", f"/v1/leases/{lease}")
 

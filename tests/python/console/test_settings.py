@@ -18,7 +18,7 @@ def test_the_editor_shows_a_refusal_and_keeps_the_draft(page, cluster):
     open_key(page, "checked/limit")
     append(page, "x")
     page.press("Save…")
-    page.press("Save")
+    page.press("Save anyway")
     page.wait_for_text("dialog", "does not fit the schema")
     page.press("Keep editing")
     assert draft(page) == "10x"
@@ -31,6 +31,8 @@ def test_a_message_and_a_value_stay_text_and_hide_nothing(page, cluster):
     page.press("Save…")
     page.find("dialog input").send_keys("<b>für</b> \u202ethe sale")
     page.press("Save")
+    page.wait_until_gone("dialog")
+    page.open("history/explained/limit")
     page.wait_for_text(".revision-message", "<b>für</b> \\u{202e}the sale")
 
     cluster.http("PUT", "/v1/kv/explained/user", "ad\u200bmin".encode())

@@ -89,6 +89,7 @@ pub(super) async fn put(call: Call, parts: Parts, query: Query, value_bytes: Byt
         keep_value: query.flag("keep_value")?,
         request_id: request_id(&parts.headers)?,
         issued_revision: query.number("issued_revision")?.unwrap_or_default(),
+        message: query.text("message")?.unwrap_or_default().to_owned(),
         ..Default::default()
     };
     let stored = match condition {
@@ -145,6 +146,7 @@ pub(super) async fn delete(call: Call, parts: Parts, query: Query, _: Bytes) -> 
         if_lease: query.number("if_lease")?,
         request_id: request_id(&parts.headers)?,
         issued_revision: query.number("issued_revision")?.unwrap_or_default(),
+        message: query.text("message")?.unwrap_or_default().to_owned(),
         ..Default::default()
     };
     let deleted = match call.delete(delete).await {

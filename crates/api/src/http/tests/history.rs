@@ -58,3 +58,23 @@ async fn an_unset_variable_neither_widens_an_undo_nor_resets_the_limit() {
         edge.send("POST", path, "").await.assert_reason(400, Reason::InvalidRequest);
     }
 }
+
+#[tokio::test]
+async fn every_write_records_its_message() {
+    let edge = Edge::new();
+    for (method, path, body) in [
+        ("PUT", "/v1/kv/a?message=why", "1"),
+        ("PUT", "/v1/kv/a?keep_lease&message=why", "2"),
+        ("DELETE", "/v1/kv/a?message=why", ""),
+        ("POST", "/v1/undo?revision=4&message=why", ""),
+        ("DELETE", "/v1/kv?prefix=a&message=why", ""),
+        ("POST", "/v1/txn", r#"{"success":[{"set":{"key":"a","value":"3"}}],"message":"why"}"#),
+        ("POST", "/v1/apply", r#"{"changes":[{"key":"a","value":"4"}],"message":"why"}"#),
+    ] {
+        assert_eq!(edge.send(method, path, body).await.status(), 200, "{method} {path}");
+    }
+    let history = edge.get("/v1/history?key=a").await.json();
+    let messages: Vec<_> =
+        history["changes"].as_array().unwrap().iter().map(|change| &change["message"]).collect();
+    assert_eq!(messages, [&json!("why"); 7]);
+}

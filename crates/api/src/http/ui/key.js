@@ -50,7 +50,7 @@ function jsonWarning(old, value) {
  */
 function saveDialog(key, base, value, saved) {
   const dialog = openDialog("Save these changes?", { isWide: true });
-  const why = h("input", { type: "text", maxlength: 1024, autocomplete: "off" });
+  const why = h("input.optional", { type: "text", maxlength: 1024, autocomplete: "off" });
   const attempt = (expected) => async () => {
     const revision = await writeKey(key, value, expected?.mod_revision ?? 0, { message: why.value || undefined });
     if (revision) return saved(revision);

@@ -206,7 +206,8 @@ export function openDialog(title, { isWide = false } = {}) {
       messages,
       h("div.dialog-actions", buttons),
     );
-    (content.querySelector("input, select") ?? buttons[actions.at(-1)?.tone ? 0 : actions.length]).focus();
+    const field = content.querySelector("input:not(.optional), select");
+    (field ?? buttons[actions.at(-1)?.tone ? 0 : actions.length]).focus();
   }
 
   /** Shows what `load` returns, or its error. */
