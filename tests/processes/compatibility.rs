@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::SystemTime;
 
 use lograft_harness::process::{Cluster, Node, command, run};
 use lograft_harness::{TIMEOUT, pause};
@@ -74,6 +75,16 @@ fn extends(actual: &Value, recorded: &Value) -> bool {
 
 fn json_lines(text: &str) -> Value {
     text.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON")).collect()
+}
+
+/// Returns the lines of an export without their deadlines, and the deadlines.
+fn split_deadlines(export: &str) -> (Value, Vec<SystemTime>) {
+    let mut lines = json_lines(export);
+    let fields =
+        lines.as_array_mut().expect("lines").iter_mut().filter_map(|line| line.pointer_mut("/expiring/at"));
+    let parse = |at: &mut Value| humantime::parse_rfc3339(at.take().as_str().expect("text")).expect("a time");
+    let deadlines = fields.map(parse).collect();
+    (lines, deadlines)
 }
 
 /// Gives the node n1 the data directory that a version has left.
@@ -288,7 +299,14 @@ async fn the_export_of_every_version_is_imported() {
         fs::write(&file, export).expect("a file");
         let (code, _, errors) = run(&["import", &file.display().to_string(), &endpoints]);
         assert_eq!(code, 0, "{release}: {errors}");
-        assert_eq!(json_lines(&run(&["export", &endpoints]).1), json_lines(export), "{release}");
+        let (keys, deadlines) = split_deadlines(&run(&["export", &endpoints]).1);
+        let (recorded_keys, recorded_deadlines) = split_deadlines(export);
+        assert_eq!(keys, recorded_keys, "{release}");
+        // An import sends the time that is left, which counts from when the leader accepts it.
+        for (deadline, recorded) in deadlines.into_iter().zip(recorded_deadlines) {
+            let shift = deadline.duration_since(recorded).unwrap_or_else(|earlier| earlier.duration());
+            assert!(shift < TIMEOUT, "{release}: a deadline has moved by {shift:?}");
+        }
     }
 }
 
