@@ -6,8 +6,8 @@ use lograft_admission::rate_limiter::RateLimiter;
 use lograft_kv::{Command, Effect, Outcome, Refusal, RequestId, Store};
 use lograft_node::config::limits::Limits;
 use lograft_node::{
-    ClientRequest, ClientResponse, Header, LeaseTime, RequestError, ResponseBody, RoleName, SnapshotInfo,
-    Status, WriteBlocker,
+    ClientRequest, ClientResponse, Header, LeaseTime, MemberStatus, RequestError, ResponseBody, RoleName,
+    SnapshotInfo, Status, WriteBlocker,
 };
 use lograft_storage::HostOs;
 use lograft_storage::snapshot::{SnapshotFile, SnapshotHeader};
@@ -46,6 +46,7 @@ struct State {
     held: Vec<PendingRequest>,
     leaderless: bool,
     write_blockers: Vec<WriteBlocker>,
+    members: Vec<MemberStatus>,
     file: Option<SnapshotInfo>,
     exported: Option<Box<(SnapshotHeader, Store)>>,
 }
@@ -110,6 +111,34 @@ impl Script {
     /// Sets the write blockers that the status reports.
     pub fn report_write_blockers(&self, blockers: Vec<WriteBlocker>) {
         self.state.lock().unwrap().write_blockers = blockers;
+    }
+
+    /// Lets the status list the three members. By default, it lists none.
+    pub fn report_members(&self) {
+        let Membership { members, learners, .. } = membership();
+        let statuses = members.into_iter().map(|member| MemberStatus {
+            id: member.id,
+            name: member.name,
+            peer_urls: member.peer_urls,
+            client_urls: Vec::new(),
+            match_index: None,
+            progress: None,
+            learner: learners.contains(&member.id),
+            leaving: false,
+            incarnation: member.incarnation,
+            pinned: member.incarnation != 0,
+            added_index: member.added_index,
+            feature_level: member.feature_level,
+            no_auto_promote: false,
+            losses: 0,
+            waits_for: None,
+            lacks_memory: false,
+            copy_urls: Vec::new(),
+            priority: member.priority,
+            rejoin_times_ms: Vec::new(),
+            rejoin_waits_for: None,
+        });
+        self.state.lock().unwrap().members = statuses.collect();
     }
 
     /// Sets whether the status reports that there is no leader.
@@ -270,7 +299,7 @@ impl State {
             has_data: true,
             vote: lograft_node::health::readiness::Vote::Voter,
             configuration_index: LogIndex::new(2),
-            members: Vec::new(),
+            members: self.members.clone(),
         }
     }
 }
@@ -322,6 +351,7 @@ pub fn node(limits: Limits) -> (NodeHandle, Script) {
         held: Vec::new(),
         leaderless: false,
         write_blockers: Vec::new(),
+        members: Vec::new(),
         file: None,
         exported: None,
     };

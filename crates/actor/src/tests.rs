@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use lograft_admission::tenants::Tenant;
-use lograft_kv::{Command, EventFilter, KeyRange, Position, Watcher};
+use lograft_kv::{AccessChange, Command, EventFilter, KeyRange, Position, ROOT, UserRef, Watcher};
 use lograft_node::config::limits::Limits;
 use lograft_node::{
     AppendRequest, ClientRequest, Consistency, DiskWatermark, Envelope, Event, HandshakeInfo, PeerRequest,
@@ -558,4 +558,62 @@ async fn the_time_that_an_idle_leader_has_slept_does_not_count_against_a_request
         actor.next_turn(&mut clock).await;
     }
     asked.await.unwrap().expect("the read is served at once");
+}
+
+/// Waits until a new node takes the commands of every feature level.
+async fn await_current_level(handle: &NodeHandle) {
+    while handle.status().await.unwrap().feature_level < lograft_types::level::CURRENT {
+        tokio::task::yield_now().await;
+    }
+}
+
+async fn write(handle: &NodeHandle, command: Command) -> ClientResponse {
+    handle.request(ClientRequest::Write(command), RequestOptions::with_timeout(TIMEOUT)).await.unwrap()
+}
+
+#[tokio::test]
+async fn a_lone_node_requires_peer_authentication_while_auth_is_enabled() {
+    let Bench { actor, handle, peers, _data, .. } = bench(1, Limits::default());
+    let actor = tokio::spawn(actor.run(std::future::pending()));
+    let is_required = || *peers.auth_required_at.borrow() > LogIndex::ZERO;
+    timeout(TIMEOUT, await_current_level(&handle)).await.unwrap();
+    assert!(!is_required());
+
+    let enable = AccessChange::AddRootToken { sha256: "0".repeat(64), created_s: 1 };
+    write(&handle, Command::Access(enable)).await;
+    assert!(is_required());
+
+    let disable = Box::new(Command::Access(AccessChange::Disable));
+    write(&handle, Command::Authenticated(UserRef::User(ROOT.to_owned()), disable)).await;
+    assert!(!is_required());
+    actor.abort();
+}
+
+#[tokio::test]
+async fn a_purge_removes_a_deleted_value_from_every_file() {
+    const SECRET: &str = "a leaked password";
+    let Bench { actor, handle, _data: data, .. } = bench(1, Limits::default());
+    let actor = tokio::spawn(actor.run(std::future::pending()));
+    let files_with_secret = || {
+        let paths = std::fs::read_dir(data.path()).unwrap().map(|entry| entry.unwrap().path());
+        let has_secret = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).contains(SECRET);
+        paths.filter(|path| std::fs::read(path).is_ok_and(has_secret)).collect::<Vec<_>>()
+    };
+    timeout(TIMEOUT, await_current_level(&handle)).await.unwrap();
+    write(&handle, Command::Set { key: "k".into(), value: SECRET.into(), if_mod_revision: None }).await;
+    handle.request(ClientRequest::Snapshot, RequestOptions::with_timeout(TIMEOUT)).await.unwrap();
+    std::fs::write(data.path().join("segment.corrupt"), SECRET).unwrap();
+    write(&handle, Command::Delete { key: "k".into(), if_mod_revision: None }).await;
+    let revision = handle.request(set("other"), RequestOptions::default()).await.unwrap().header.revision;
+    assert_eq!(files_with_secret().len(), 3, "the log, the snapshot and the corrupt file");
+
+    write(&handle, Command::Compact { revision, purge: true }).await;
+    // The node's delay passes at once, but its disk needs real time.
+    tokio::time::pause();
+    let deadline_ms = unix_time_ms() + TIMEOUT.as_millis() as u64;
+    while !files_with_secret().is_empty() {
+        assert!(unix_time_ms() < deadline_ms, "{:?}", files_with_secret());
+        tokio::time::sleep(Duration::from_secs(2)).await;
+    }
+    actor.abort();
 }

@@ -235,3 +235,21 @@ fn one_more_watch_than_allowed_is_refused_until_another_ends() {
     lock(&bench.feed.state).asleep.take_all(&mut |_| ranges += 1);
     assert_eq!((bench.feed.watches(), ranges), (0, 0));
 }
+
+#[test]
+fn each_range_of_a_watch_wakes_it_and_it_counts_as_busy_once() {
+    let mut bench = Bench::new();
+    let position = Position::at(Revision::new(1));
+    let watcher = Watcher::of_ranges(vec![key("a"), key("c")], EventFilter::ALL, position);
+    let mut watch = bench.feed.subscribe(watcher, Tenant::default(), None).unwrap();
+    assert_eq!(watch.read(100), Ok(HistoryRead::Nothing));
+    bench.set("b");
+    assert_eq!((is_woken(&watch), bench.feed.busy_watches()), (false, 0));
+
+    bench.set("c");
+    assert!(is_woken(&watch));
+    // The watch is still listed under this range, but must not skip the earlier change.
+    bench.set("a");
+    assert_eq!(bench.feed.busy_watches(), 1);
+    assert_eq!(revisions(&mut watch), [3, 4]);
+}

@@ -243,3 +243,15 @@ fn entries_and_heartbeats_replace_a_notice_that_is_held() {
         assert_eq!(leaving(&outbox), None);
     }
 }
+
+#[test]
+fn a_read_index_passes_a_full_queue_of_forwarded_writes() {
+    let outbox = linked(&Limits::default());
+    let mut id = 1;
+    while outbox.push_forward(forward(id, 1, 60_000)).is_ok() {
+        id += 1;
+    }
+    let read = Forward::new(NodeId::new(2), ForwardId(id), ForwardRequest::ReadIndex, 60_000);
+    assert!(outbox.push_forward(read).is_ok());
+    assert_eq!(outbox.next_forward(Lane::Control).now_or_never().unwrap().unwrap().id, ForwardId(id));
+}
