@@ -8,6 +8,9 @@ mod history;
 mod keys;
 mod lease;
 mod reasons;
+mod schemas;
+mod stale_auth;
+mod ttl;
 mod txn;
 mod watch;
 

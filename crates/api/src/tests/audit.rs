@@ -143,3 +143,15 @@ async fn a_required_log_that_cannot_be_written_blocks_changes() {
         assert_eq!(api.seen().into_iter().any(is_change), !is_required);
     }
 }
+
+#[tokio::test]
+async fn the_message_of_a_write_is_audited_unless_the_write_is_denied() {
+    let log = NamedTempFile::new().unwrap();
+    let api = audited(log.path(), false).with_auth().await;
+    let request = |message: &str| v1::SetRequest { message: message.to_owned(), ..set("a") };
+    api.user("root").set(request("by root")).await.unwrap();
+    assert_eq!(reason(api.user("ann").set(request("by ann")).await), Reason::PermissionDenied);
+    let lines = read(&log);
+    assert!(lines.contains(r#""message":"by root""#) && lines.contains("refused"), "{lines}");
+    assert!(!lines.contains("by ann"), "{lines}");
+}

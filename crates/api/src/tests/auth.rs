@@ -1,7 +1,7 @@
 //! Authentication and authorization. The tables in `tests/api` check every request against every missing permission.
 
 use lograft_kv::Resources;
-use lograft_service::Detail;
+use lograft_service::{Detail, RootToken};
 
 use super::*;
 use Reason::{PermissionDenied, Unauthenticated};
@@ -349,4 +349,31 @@ async fn the_bounds_of_an_empty_range_are_shown_only_to_their_readers() {
         let range = lograft_kv::KeyRange { start: start.into(), end: Some(end.into()) };
         assert_eq!(may_read(&range), is_shown, "{range:?}");
     }
+}
+
+#[tokio::test]
+async fn a_root_token_enables_auth_only_once() {
+    let api = Client::new();
+    let (secret, v1::Token { sha256, .. }) = new_token("root");
+    let start = async || {
+        let call = api.call(false).await.unwrap();
+        call.service().ensure_root_token(&call.context, &sha256).await.unwrap()
+    };
+    assert_eq!(start().await, RootToken::Valid);
+    assert_eq!(reason(api.set(set("a")).await), Unauthenticated);
+
+    api.bearer(&secret).change(Change::Enabled(false)).await.unwrap();
+    assert_eq!(start().await, RootToken::AuthDisabled);
+    api.set(set("a")).await.unwrap();
+}
+
+#[test]
+fn the_debug_output_of_a_message_has_no_password_or_token() {
+    let secret = || "hunter2".to_owned();
+    let messages = (
+        v1::LoginRequest { user: "ann".to_owned(), password: secret() },
+        v1::LoginResponse { token: secret(), ..Default::default() },
+        v1::Password { user: "ann".to_owned(), password: secret() },
+    );
+    assert!(!format!("{messages:?}").contains(&secret()), "{messages:?}");
 }

@@ -169,3 +169,16 @@ async fn the_wait_for_a_snapshot_ends_at_the_deadline_of_the_client() {
     api.script.hold();
     assert_eq!(reason(api.snapshot(v1::SnapshotRequest {}).await), Reason::SnapshotFailed);
 }
+
+#[tokio::test]
+async fn a_backup_that_has_lost_its_permission_gets_no_chunk_before_a_majority_confirms_that() {
+    let api = Client::new().with_auth().await;
+    api.script.exports(store(KEYS, VALUE_BYTES));
+    let mut backup = api.user("saver").backup_chunks(Default::default()).await.unwrap();
+    next(&mut backup).await.unwrap();
+
+    // A lagging node confirms nothing.
+    api.handle().feed().set_lagging(true);
+    api.apply_as_root(AccessChange::SetRole { name: "saver".to_owned(), role: Role::default() }).await;
+    assert_eq!(reason(next(&mut backup).await), Reason::NodeLagging);
+}

@@ -93,3 +93,68 @@ async fn an_undo_that_loses_its_permission_midway_has_an_unknown_outcome() {
     let denied = error(next(&mut responses).await);
     assert_eq!((denied.reason, denied.outcome), (Reason::PermissionDenied, Some(WriteOutcome::Unknown)));
 }
+
+#[tokio::test]
+async fn an_undo_of_a_prefix_leaves_leased_keys_alone_and_reports_a_lost_deadline() {
+    let api = Client::new();
+    let with_ttl = |key| v1::SetRequest { ttl_ms: Some(60_000), ..set(key) };
+    let newer = |request| v1::SetRequest { value: "newer".to_owned(), ..request };
+    let leased = |key| v1::SetRequest { lease: 7, ..set(key) };
+    api.grant(grant(7)).await.unwrap();
+    for request in [with_ttl("k/deleted"), with_ttl("k/expired"), leased("k/held"), with_ttl("k/running")] {
+        api.set(request).await.unwrap();
+    }
+    let from_revision = api.set(set("k/was permanent")).await.unwrap().header.unwrap().revision;
+
+    delete_prefix(&api, "k/deleted").await;
+    api.script.expire("k/expired");
+    for request in [
+        newer(leased("k/held")),
+        leased("k/new lock"),
+        with_ttl("k/new session"),
+        newer(v1::SetRequest { keep_lease: true, ..set("k/running") }),
+        newer(with_ttl("k/was permanent")),
+    ] {
+        api.set(request).await.unwrap();
+    }
+
+    let request = v1::UndoRequest { prefix: "k/".to_owned(), from_revision, ..Default::default() };
+    let responses: Vec<_> = api.undo(request).await.unwrap().collect().await;
+    let keys = responses.into_iter().flat_map(|response| response.unwrap().keys);
+    let lost: Vec<_> = keys.filter(|key| key.deadline_lost).map(|key| key.key).collect();
+    assert_eq!(lost, ["k/deleted"]);
+    let kvs = api.list(v1::ListRequest::default()).await.unwrap().kvs;
+    let found: Vec<_> = kvs.iter().map(|kv| (&*kv.key, &*kv.value, kv.lease != 0)).collect();
+    let expected = [
+        ("k/held", "newer", true),
+        ("k/new lock", "v", true),
+        ("k/new session", "v", true),
+        ("k/running", "v", true),
+        ("k/was permanent", "v", false),
+    ];
+    assert_eq!(found, expected);
+}
+
+#[tokio::test]
+async fn the_history_and_a_watch_report_why_a_key_was_deleted() {
+    use v1::DeleteCause::{Deleted, Expired, Revoked};
+
+    let api = Client::new();
+    api.grant(grant(7)).await.unwrap();
+    api.set(set("a")).await.unwrap();
+    api.set(v1::SetRequest { ttl_ms: Some(60_000), ..set("b") }).await.unwrap();
+    api.set(v1::SetRequest { lease: 7, ..set("c") }).await.unwrap();
+    let mut watch = api.watch(watch("")).await.unwrap();
+    next(&mut watch).await.unwrap();
+    delete_prefix(&api, "a").await;
+    api.script.expire("b");
+    api.revoke(v1::RevokeRequest { id: 7 }).await.unwrap();
+
+    let mut causes = Vec::new();
+    while causes.len() < 3 {
+        causes.extend(next(&mut watch).await.unwrap().events.iter().map(v1::Event::cause));
+    }
+    assert_eq!(causes, [Deleted, Expired, Revoked]);
+    let changes = api.call(false).await.unwrap().changes(Default::default()).await.unwrap().changes;
+    assert_eq!(changes[..3].iter().map(v1::Change::cause).collect::<Vec<_>>(), [Revoked, Expired, Deleted]);
+}

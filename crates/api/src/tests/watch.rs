@@ -317,3 +317,25 @@ async fn a_watch_does_not_retain_its_request_buffer() {
     let _watch = Client::new().watch(watch).await.unwrap();
     assert!(request.is_unique());
 }
+
+#[tokio::test]
+async fn a_response_has_the_lineage_of_the_cluster() {
+    let api = Client::new();
+    api.handle().feed().set_lineage(42);
+    assert_eq!(response(&mut api.watch(from(0)).await.unwrap()).await.lineage_id, 42);
+}
+
+#[tokio::test]
+async fn a_watch_of_several_prefixes_needs_permission_for_each_and_skips_the_keys_between_them() {
+    let api = Client::new().with_auth().await;
+    let request = v1::WatchRequest { more_prefixes: vec!["c".to_owned()], ..watch("a") };
+    assert_eq!(reason(api.user("ann").watch(request.clone()).await), Reason::PermissionDenied);
+
+    let root = api.user("root");
+    let mut watch = root.watch(request).await.unwrap();
+    response(&mut watch).await;
+    for key in ["b", "c"] {
+        root.set(super::set(key)).await.unwrap();
+    }
+    assert_eq!(event_summaries(&response(&mut watch).await), ["c=5"]);
+}
