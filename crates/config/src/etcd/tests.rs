@@ -309,3 +309,10 @@ fn a_setting_of_lograft_in_etcds_spelling_names_its_variable() {
         assert!(message.contains("LOGRAFT_BACKUP_KEY_FILE"), "{message}");
     }
 }
+
+#[test]
+fn by_default_programs_are_served_under_any_host_but_no_web_page_is() {
+    let config = run("").unwrap().config;
+    assert!(config.port_options.cors_origins.is_empty() && config.allowed_hosts.is_empty());
+    assert!(config.policies.serves_programs_under_any_host);
+}

@@ -518,3 +518,30 @@ fn copy_owner(from: &Path, to: &Path) {
         let _ = HostOs.copy_owner(&from.join(LOCK_FILE), &path);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn writes_may_be_missing_if_the_absent_voters_form_a_majority() {
+        let ids = |digits: &str| digits.bytes().map(|digit| NodeId::new(digit.into())).collect::<Vec<_>>();
+        for (voters, outgoing, present, expected) in [
+            ("123", "", "12", false),
+            ("123", "", "1", true),
+            ("1234", "", "12", false),
+            // The other directories are those of learners.
+            ("123", "", "145", true),
+            ("145", "123", "145", true),
+            ("145", "123", "124", false),
+        ] {
+            let configuration =
+                Membership { voters: ids(voters), outgoing: ids(outgoing), ..Membership::first(&[]) };
+            assert_eq!(
+                has_majority_without(&configuration, &ids(present)),
+                expected,
+                "{present} of {voters}"
+            );
+        }
+    }
+}

@@ -242,4 +242,37 @@ mod tests {
         *request.version_mut() = Version::HTTP_2;
         assert!(hosts().check(&request).is_ok(), "no browser speaks HTTP/2 without TLS");
     }
+
+    #[test]
+    fn only_a_program_on_the_paths_of_etcd_is_exempt() {
+        let exempting = Hosts::new([], true);
+        for path in ["/v3/kv/range", "/version"] {
+            assert!(exempting.check(&request("evil.example", path)).is_ok(), "{path}");
+            assert!(hosts().check(&request("evil.example", path)).is_err(), "{path}");
+            for header in ["origin", "sec-fetch-site"] {
+                let from_page = Request::post(path).header(HOST, "evil.example").header(header, "x");
+                assert!(exempting.check(&from_page.body(()).unwrap()).is_err(), "{path} with {header}");
+            }
+        }
+        for path in ["/v1/kv/k", "/ui/"] {
+            assert!(exempting.check(&request("evil.example", path)).is_err(), "{path}");
+        }
+    }
+
+    #[test]
+    fn a_websocket_handshake_loses_only_an_origin_that_a_library_has_made_up() {
+        for (origin, (name, value), is_removed) in [
+            ("http://db.example:2379", (USER_AGENT, "Go-http-client/1.1"), true),
+            ("http://localhost/", (USER_AGENT, "Go-http-client/1.1"), true),
+            ("http://evil.example", (USER_AGENT, "Go-http-client/1.1"), false),
+            ("http://db.example:2379", (USER_AGENT, "Mozilla/5.0"), false),
+            ("http://localhost", (ACCEPT_LANGUAGE, "en"), false),
+            ("http://localhost", (PRAGMA, "no-cache"), false),
+        ] {
+            let handshake = Request::get("/v3/watch").header(HOST, "db.example:2379").header(ORIGIN, origin);
+            let mut handshake = handshake.header(name, value).body(()).unwrap();
+            Hosts::new([], true).remove_library_origin(&mut handshake);
+            assert_eq!(!handshake.headers().contains_key(ORIGIN), is_removed, "{origin} with {value}");
+        }
+    }
 }

@@ -136,3 +136,24 @@ async fn context(service: &Service, flag: &str) -> Result<RequestContext, Error>
     };
     service.admit(&service.new_admission().connect(Remote::default()), head).await
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::timeout;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_another_valid_token_in_the_file_is_taken() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let [old, new] = [token::new(), token::new()];
+        let current = token::digest(&old).unwrap();
+        let mut next = std::pin::pin!(next_root_token(file.path(), &current));
+        for text in [old.as_str(), "", "half a tok"] {
+            std::fs::write(&file, text).unwrap();
+            assert!(timeout(3 * POLL_INTERVAL, &mut next).await.is_err(), "{text}");
+        }
+        std::fs::write(&file, &new).unwrap();
+        assert_eq!(timeout(3 * POLL_INTERVAL, next).await.unwrap(), token::digest(&new).unwrap());
+    }
+}

@@ -95,3 +95,12 @@ async fn a_node_learns_of_the_requirement_from_its_own_cluster_only() {
         assert_eq!(Connection::open(&lagging).is_accepted(), !is_own);
     }
 }
+
+#[test]
+fn a_node_requires_a_proof_from_its_start_if_it_has_recorded_that_or_offers_a_first_state() {
+    let open = Meta::new("n1", 1);
+    let protected = Meta { auth_required_at: LogIndex::new(3), ..open.clone() };
+    assert!(Connection::open(&Dialback::open(&open, watch::Sender::default())).is_accepted());
+    assert!(!Connection::open(&Dialback::open(&protected, watch::Sender::default())).is_accepted());
+    assert!(!Connection::open(&Dialback::for_first_state(&open)).is_accepted());
+}

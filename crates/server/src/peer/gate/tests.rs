@@ -1,5 +1,7 @@
 //! Every method of the peer service with every kind of wrong identity, over TLS, with the test in place of the actor.
 
+mod plaintext;
+
 use std::path::Path;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -138,14 +140,21 @@ struct PeerPort {
 
 impl PeerPort {
     async fn open(routes: Routes) -> Self {
+        Self::serve(routes, true).await
+    }
+
+    async fn serve(routes: Routes, has_tls: bool) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        issue_certificates(dir.path());
+        let tls = has_tls.then(|| {
+            issue_certificates(dir.path());
+            tls(dir.path(), "n1")
+        });
         let listener = Listener::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
         let address = listener.local_addr().unwrap();
         let port = Port::new(Audience::Peers, routes, 1000, Grace(TIMEOUT));
         tokio::spawn(serve(
             Box::new(listener),
-            port.with_socket(SocketSettings { tls: Some(tls(dir.path(), "n1")), ..Default::default() }),
+            port.with_socket(SocketSettings { tls, ..Default::default() }),
             std::future::pending(),
         ));
         Self { dir, address }
@@ -208,6 +217,10 @@ enum Outcome {
 
 impl Node {
     async fn start() -> Self {
+        Self::serve(true).await
+    }
+
+    async fn serve(has_tls: bool) -> Self {
         let (handle, mailbox) = scripted_node::handle(Limits::default());
         let (actor, lane) = PeerHandle::new(IDENTITY, testing::INCARNATION);
         let member = |id| Member { id: NodeId::new(id), name: format!("n{id}"), peer_urls: Vec::new() };
@@ -227,12 +240,8 @@ impl Node {
             files,
             service.dialback.clone(),
         );
-        let port = PeerPort::open(peer_router(
-            handle,
-            Gate::new(service.with_status_source(Arc::new(EmptyStatus))),
-            Some(repair),
-        ))
-        .await;
+        let gate = Gate::new(service.with_status_source(Arc::new(EmptyStatus)));
+        let port = PeerPort::serve(peer_router(handle, gate, Some(repair)), has_tls).await;
         Self { port, actor, lane, mailbox, removal: None, _stop: stop }
     }
 
@@ -307,36 +316,34 @@ fn empty_log(dir: &Path) -> Log<HostOs> {
     Log::open(HostOs, dir, IDENTITY, LogOptions::default(), EntryId::ORIGIN).unwrap().0
 }
 
-#[tokio::test]
-async fn only_a_member_can_fetch_data_from_a_running_or_a_repairing_node() {
-    let dir = tempfile::tempdir().unwrap();
-    drop(empty_log(dir.path()));
-    testing::write(dir.path(), 3).await;
-    let repair = lograft_node::Repair::open(
-        HostOs,
-        dir.path(),
-        IDENTITY,
-        &[Member { id: N2, name: "n2".to_owned(), peer_urls: Vec::new() }],
-        LogIndex::ZERO,
-    )
-    .unwrap();
-    let meta = Meta { cluster_id: IDENTITY.cluster, node_id: IDENTITY.node, ..Meta::new("n1", 1) };
-    let files = SnapshotFiles::new(dir.path(), IDENTITY.cluster);
+/// The peer port of a node that is repairing the directory `dir`.
+async fn repairing_node(dir: &Path, auth_required_at: LogIndex) -> Routes {
+    drop(empty_log(dir));
+    testing::write(dir, 3).await;
+    let members = [Member { id: N2, name: "n2".to_owned(), peer_urls: Vec::new() }];
+    let repair = lograft_node::Repair::open(HostOs, dir, IDENTITY, &members, LogIndex::ZERO).unwrap();
+    let meta =
+        Meta { cluster_id: IDENTITY.cluster, node_id: IDENTITY.node, auth_required_at, ..Meta::new("n1", 1) };
+    let files = SnapshotFiles::new(dir, IDENTITY.cluster);
     let dialback = crate::peer::Dialback::open(&meta, watch::Sender::default());
     let fetcher = Fetcher::new(repair, meta, Dialer::new(None, None), files.clone(), Vec::new());
-    let repairing = PeerPort::open(repair_peer_router(
-        watch::channel(String::new()).1,
-        Arc::new(fetcher),
-        files,
-        &dialback,
-    ))
-    .await;
+    repair_peer_router(watch::channel(String::new()).1, Arc::new(fetcher), files, &dialback)
+}
+
+/// A valid request from n2 for each of the [`REPAIR_METHODS`].
+fn fetch_request() -> Vec<u8> {
     let cluster_id = IDENTITY.cluster.get();
     let from = N2.get();
     let to = IDENTITY.node.get();
-    let request =
-        v1::FetchRequest { cluster_id, from, to, first_index: 1, last_index: 1, ..Default::default() }
-            .encode_to_vec();
+    v1::FetchRequest { cluster_id, from, to, first_index: 1, last_index: 1, ..Default::default() }
+        .encode_to_vec()
+}
+
+#[tokio::test]
+async fn only_a_member_can_fetch_data_from_a_running_or_a_repairing_node() {
+    let dir = tempfile::tempdir().unwrap();
+    let repairing = PeerPort::open(repairing_node(dir.path(), LogIndex::ZERO).await).await;
+    let request = fetch_request();
     for method in REPAIR_METHODS {
         let mut running = Node::start().await;
         for identity in NON_MEMBERS.into_iter().chain(OTHER_IMPOSTORS).chain(["n4", "n2"]) {
