@@ -2,6 +2,8 @@
 
 mod http;
 mod retries;
+#[cfg(test)]
+mod tests;
 
 use std::path::PathBuf;
 use std::sync::Arc;
