@@ -131,7 +131,10 @@ fn keep_alive(
         {
             sender.send_replace(until);
         }
-        sender.send_replace(Deadline::now());
+        // After a pause of this process, the deadline has long passed, and must not move forward.
+        if !sender.borrow().has_passed() {
+            sender.send_replace(Deadline::now());
+        }
 
         raw.lifetime.closed().await;
         raw.revoke_in_background(id);
