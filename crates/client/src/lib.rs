@@ -45,3 +45,6 @@ pub use ttl::Ttl;
 pub use txn::{Condition, Key, Txn, TxnResult, key};
 pub use watch::{Change, DeleteCause, Position, Watch};
 pub use write::{Delete, Set};
+
+#[cfg(test)]
+mod tests;
