@@ -329,3 +329,6 @@ fn refusal(key: &[u8], why: &str) -> Failure {
     let message = format!("cannot export {} in this format: {why}; use --format jsonl", quote_key(key));
     Failure::invalid(message)
 }
+
+#[cfg(test)]
+mod tests;

@@ -604,4 +604,11 @@ mod tests {
             assert!(Since::parse(text).is_err(), "{text}");
         }
     }
+
+    #[test]
+    fn a_time_may_be_at_most_a_minute_in_the_future() {
+        let ahead = |ms: u64| Since::parse_past(&lograft_continuous_backup::format_time(unix_time_ms() + ms));
+        assert!(ahead(50_000).is_ok());
+        assert!(ahead(600_000).unwrap_err().contains("in the future"));
+    }
 }

@@ -446,3 +446,6 @@ pub(crate) fn quote_key(key: &[u8]) -> String {
     const MAX_BYTES: usize = 200;
     if key.len() <= MAX_BYTES { quoted_bytes(key) } else { quoted_bytes(&key[..MAX_BYTES]) + "…" }
 }
+
+#[cfg(test)]
+mod tests;

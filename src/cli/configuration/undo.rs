@@ -377,4 +377,18 @@ mod tests {
         );
         assert_eq!(reverse(&prefix, &[9], true), None);
     }
+
+    #[test]
+    fn a_lost_deadline_fails_an_undo_that_has_restored_the_other_keys() {
+        let arguments = ["lograft", "undo", "--revision=3"];
+        let CliCommand::Undo(args) = parse(arguments, ColorChoice::Never).unwrap().subcommand else {
+            panic!("an undo")
+        };
+        let key = |action: Action| v1::UndoKey { action: action.into(), ..Default::default() };
+        for deadline_lost in [false, true] {
+            let skipped = v1::UndoKey { deadline_lost, ..key(Action::SkipLeaseExpired) };
+            let report = v1::UndoResponse { keys: vec![key(Action::Restore), skipped], ..Default::default() };
+            assert_eq!(check_skipped(&args, &report).is_err(), deadline_lost);
+        }
+    }
 }

@@ -340,3 +340,6 @@ async fn observe(client: &Client, args: &ElectArgs) -> Result<(), Failure> {
 fn print_leader(format: Format, leader: v1::GetResponse) -> Result<(), Failure> {
     output::print_stored(format, &render::get(format, leader))
 }
+
+#[cfg(test)]
+mod tests;

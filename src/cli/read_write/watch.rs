@@ -333,4 +333,23 @@ mod tests {
         assert_eq!(gap(&restart, false, false), None, "--initial asks for it");
         assert_eq!(gap(&v1::WatchResponse::default(), true, false), None);
     }
+
+    #[tokio::test]
+    async fn a_restart_fails_a_watch_whose_command_would_miss_deletions() {
+        use crate::cli::command_line::{CliCommand, parse};
+
+        let node = crate::Node::temporary().await.unwrap();
+        let client = node.client();
+        client.set("k", "v").await.unwrap();
+        for (flag, fails) in [("--from=3", true), ("--initial", false), ("--debounce=1ms", false)] {
+            let arguments = ["lograft", "watch", "--once", flag, "--", "true"];
+            let CliCommand::Watch(args) = parse(arguments, clap::ColorChoice::Never).unwrap().subcommand
+            else {
+                panic!("a watch")
+            };
+            // A snapshot begins with a restart, as a watch does after a restore.
+            let watch = client.raw().watch(v1::WatchRequest { initial: true, ..Default::default() });
+            assert_eq!(follow(&args, watch).await.is_err(), fails, "{flag}");
+        }
+    }
 }

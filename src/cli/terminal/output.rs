@@ -177,4 +177,14 @@ mod tests {
         assert!(!shown.trim_end().contains(char::is_control), "{shown:?}");
         assert_eq!(serde_json::from_str::<String>(&shown).unwrap(), stored, "the same document");
     }
+
+    #[test]
+    fn only_its_owner_can_read_a_new_value_file() {
+        use std::os::unix::fs::PermissionsExt;
+
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("value");
+        write_file(&path, b"secret").unwrap();
+        assert_eq!(path.metadata().unwrap().permissions().mode() & 0o077, 0);
+    }
 }

@@ -119,3 +119,6 @@ async fn read_rest(
 fn text_or_bytes<'a>(text: &'a str, bytes: &'a [u8]) -> &'a [u8] {
     if bytes.is_empty() { text.as_bytes() } else { bytes }
 }
+
+#[cfg(test)]
+mod tests;

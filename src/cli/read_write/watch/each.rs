@@ -123,3 +123,6 @@ fn key(event: &v1::Event) -> &[u8] {
 fn revision(event: &v1::Event) -> u64 {
     event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }
+
+#[cfg(test)]
+mod tests;

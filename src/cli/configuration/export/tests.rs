@@ -1,0 +1,62 @@
+use std::time::Duration;
+
+use clap::ColorChoice;
+
+use super::*;
+use crate::Node;
+use crate::cli::command_line::{CliCommand, parse};
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+async fn first_batch(
+    client: &Client,
+    revision: u64,
+    skips_ttls: bool,
+) -> Result<Vec<(Entry, Fate)>, Failure> {
+    let mut source = Source {
+        client,
+        prefix: b"",
+        revision,
+        entries: client.list("").at_revision(revision),
+        lifetimes: Lifetimes::new(client),
+        ended_leases: None,
+        skips_ttls,
+        has_begun: false,
+    };
+    Ok(source.next_batch().await?.unwrap())
+}
+
+#[tokio::test]
+async fn no_export_turns_a_key_with_a_lease_into_a_permanent_one() {
+    let node = Node::temporary().await.unwrap();
+    let client = node.client();
+    let lease = client.lease(HOUR).await.unwrap();
+    let txn = client.txn().set_with_lease("lock", "", &lease).set("setting", "");
+    let revision = txn.set_with_ttl("token", "v", HOUR).await.unwrap().revision();
+
+    let batch = first_batch(&client, 0, false).await.unwrap();
+    let [(_, Fate::Omitted(Omission::Granted)), (_, Fate::Permanent), (token, Fate::Until { deadline_ms })] =
+        &batch[..]
+    else {
+        panic!("only the key with a TTL should have a deadline")
+    };
+    // The importer of 0.6 would accept a line that has a value at its top level.
+    let line: Value = serde_json::from_str(&jsonl_line(token, Some(*deadline_ms))).unwrap();
+    assert!(line.get("value").is_none() && line["expiring"]["value"] == "v", "{line}");
+
+    let CliCommand::Export(args) =
+        parse(["lograft", "export", "--format=json"], ColorChoice::Never).unwrap().subcommand
+    else {
+        panic!("an export")
+    };
+    assert!(write_keys(&client, &args, b"token").await.unwrap_err().message.contains("--skip-ttl"));
+
+    client.set("token", "newer").ttl(2 * HOUR).await.unwrap();
+    assert!(
+        first_batch(&client, revision, false)
+            .await
+            .is_err_and(|failure| failure.message.contains("deadline"))
+    );
+    let skipped = first_batch(&client, revision, true).await.unwrap();
+    assert!(matches!(skipped[..], [(_, Fate::Skipped), (_, Fate::Permanent), (_, Fate::Skipped)]));
+}
