@@ -34,6 +34,7 @@ pub mod descriptors;
 pub mod dns;
 pub mod file_system;
 pub mod host;
+pub mod huge_pages;
 pub mod job;
 mod mmap;
 mod platform;

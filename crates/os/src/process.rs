@@ -85,7 +85,7 @@ pub fn conserve_memory() {
     // SAFETY: the call only stores an integer.
     unsafe { libmimalloc_sys::mi_option_set(libmimalloc_sys::mi_option_purge_delay, 0) };
 
-    platform::disable_huge_pages();
+    crate::huge_pages::disable();
 }
 
 /// Makes the allocator fill sparse pages in the order of their addresses, so that repacking empties the others.
@@ -156,7 +156,8 @@ pub fn open_descriptors() -> usize {
     if crate::host::is_simulated() {
         return 0;
     }
-    fs::read_dir(platform::DESCRIPTORS_DIR).map_or(0, Iterator::count)
+    platform::descriptor_count()
+        .unwrap_or_else(|| fs::read_dir(platform::DESCRIPTORS_DIR).map_or(0, Iterator::count))
 }
 
 /// Sends SIGTERM to a child process. The caller must not have reaped the child yet.
@@ -173,6 +174,7 @@ fn pid(child: u32) -> io::Result<Pid> {
 
 /// A command that runs this program again.
 pub fn own_program() -> Command {
+    crate::huge_pages::resume();
     let name = env::args_os().next().unwrap_or_default();
     let path = platform::OWN_PROGRAM.map(PathBuf::from).filter(|path| path.exists());
     // Without /proc, the path of the program is unknown.

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use futures_util::future::FutureExt;
+use lograft_os::huge_pages;
 use lograft_os::process::{
-    conserve_memory, fill_pages_in_order, raise_descriptor_limit, release_free_memory,
+    anonymous_bytes, conserve_memory, fill_pages_in_order, raise_descriptor_limit, release_free_memory,
 };
 use tokio::runtime::Runtime;
 use tracing::{error, info, warn};
@@ -31,6 +32,12 @@ const MEMORY_RELEASE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Below this memory limit, the allocator must not hold memory in reserve.
 const SMALL_LIMIT_BYTES: u64 = 1 << 30;
+
+/// A node uses huge pages once it has this much memory. They save CPU time under load.
+const HUGE_PAGES_FROM_BYTES: u64 = 16 << 20;
+
+/// How often a smaller node checks its size.
+const GROWTH_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Adapts the allocator to the memory limit of the process.
 pub(crate) fn tune_allocator(max_memory_bytes: Option<u64>) {
@@ -118,6 +125,12 @@ fn new_runtime() -> std::io::Result<Runtime> {
             tokio::time::sleep(MEMORY_RELEASE_INTERVAL).await;
             release_free_memory();
         }
+    });
+    runtime.spawn(async {
+        while anonymous_bytes() < HUGE_PAGES_FROM_BYTES {
+            tokio::time::sleep(GROWTH_CHECK_INTERVAL).await;
+        }
+        huge_pages::resume();
     });
     Ok(runtime)
 }

@@ -104,13 +104,25 @@ pub(crate) fn anonymous_file() -> io::Result<File> {
     Ok(memfd_create("lograft", MemfdFlags::CLOEXEC)?.into())
 }
 
+pub(crate) fn allows_huge_pages() -> bool {
+    prctl(libc::PR_GET_THP_DISABLE, 0) == 0
+}
+
+/// If this fails, the setting stays as it is.
+pub(crate) fn allow_huge_pages(is_allowed: bool) {
+    prctl(libc::PR_SET_THP_DISABLE, (!is_allowed).into());
+}
+
 #[expect(unsafe_code, reason = "the call has no safe wrapper")]
-#[cfg(feature = "mimalloc")]
-pub(crate) fn disable_huge_pages() {
-    let on: libc::c_ulong = 1;
+fn prctl(operation: libc::c_int, value: libc::c_ulong) -> libc::c_int {
     let unused: libc::c_ulong = 0;
-    // SAFETY: this operation takes only integers. If it fails, huge pages stay in use.
-    unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, on, unused, unused, unused) };
+    // SAFETY: the operations on huge pages take only integers.
+    unsafe { libc::prctl(operation, value, unused, unused, unused) }
+}
+
+/// Since Linux 6.2, this is the size of the directory, which is much quicker to get than its entries.
+pub(crate) fn descriptor_count() -> Option<usize> {
+    usize::try_from(fs::metadata(DESCRIPTORS_DIR).ok()?.len()).ok().filter(|count| *count > 0)
 }
 
 /// A sandbox may hide `/proc/meminfo`, but in an LXC container only that file has the container's share.

@@ -71,8 +71,15 @@ pub(crate) fn anonymous_file() -> io::Result<File> {
     Ok(file)
 }
 
-#[cfg(feature = "mimalloc")]
-pub(crate) fn disable_huge_pages() {}
+pub(crate) fn allows_huge_pages() -> bool {
+    false
+}
+
+pub(crate) fn allow_huge_pages(_: bool) {}
+
+pub(crate) fn descriptor_count() -> Option<usize> {
+    None
+}
 
 #[expect(unsafe_code, reason = "rustix does not wrap `sysconf`")]
 pub(crate) fn machine_memory_bytes() -> Option<u64> {
