@@ -35,6 +35,10 @@ const DEFAULT_TTL: Duration = Duration::from_secs(10);
 /// The delay before retrying a failed watch or read of a lock's keys.
 const RETRY: Duration = Duration::from_millis(100);
 
+/// A candidate starts to watch its key after this time, so that a lock which is held only briefly costs no watch. The
+/// watch also reports the changes of that time.
+const WATCH_AFTER: Duration = Duration::from_millis(2);
+
 /// Holders and waiters reread their keys if a watch is silent for this long, or for their TTL if that is shorter,
 /// because the node that serves the watch may be hung.
 const MAX_SILENCE: Duration = Duration::from_secs(5);
@@ -326,6 +330,7 @@ impl RawClient {
         lease: u64,
         silence: Duration,
     ) -> Result<(), Error> {
+        sleep(WATCH_AFTER).await;
         let mut watch = self.watch_key_after(key.as_bytes(), created);
         loop {
             match timeout(silence, watch.next()).await {
