@@ -46,8 +46,8 @@ use crate::{Cause, Error, Level, Reason, TlsFiles, v1};
 /// time, and an election takes several times as long.
 const SLOW_AFTER: Duration = Duration::from_millis(300);
 
-/// The same for an endpoint that has not even completed its connection.
-const SLOW_CONNECTION_AFTER: Duration = Duration::from_millis(70);
+/// The delay before the next attempt if an endpoint has not even completed its connection.
+const SLOW_CONNECTION_AFTER: Duration = Duration::from_millis(50);
 const _: () = assert!(SLOW_CONNECTION_AFTER.as_millis() < SLOW_AFTER.as_millis());
 
 /// Longer timeouts are reduced to this, so that deadlines cannot overflow. gRPC cannot express much more.
