@@ -189,7 +189,8 @@ impl Follower {
         let loses_leased_key = || match &self.layers {
             Some(layers) if !layers.stored.is_empty() => self.pending.loses_leased_key(&layers.stored),
             // A mirror that has opened from its file knows only the keys that it shows.
-            Some(_) | None => self.pending.loses_leased_key(&self.state.borrow().snapshot),
+            Some(layers) => self.pending.through(layers).loses_leased_key(&self.state.borrow().snapshot),
+            None => self.pending.loses_leased_key(&self.state.borrow().snapshot),
         };
         if self.protection.is_active(Instant::now()) && loses_leased_key() {
             return;

@@ -8,6 +8,7 @@ use super::Snapshot;
 use crate::{Change, Entry, Error};
 
 /// The prefixes of a mirror with overrides, and their keys as they are stored.
+#[derive(Clone)]
 pub(super) struct Layers {
     /// The mirror's own prefix first. Later ones win.
     prefixes: Vec<Bytes>,

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::Snapshot;
+use super::layers::Layers;
 use crate::{Change, DeleteCause, Entry, v1};
 
 /// How long a mirror keeps leased keys after an outage or a restore.
@@ -55,6 +56,11 @@ impl Pending {
     /// Returns whether the changes replace all keys, and the changes.
     pub(super) fn into_changes(self) -> (bool, BTreeMap<Bytes, Change>) {
         (self.is_reset, self.changes)
+    }
+
+    /// Returns the changes that a mirror with these layers would show.
+    pub(super) fn through(&self, layers: &Layers) -> Self {
+        Self { changes: layers.clone().apply(self.is_reset, self.changes.clone()), ..*self }
     }
 
     /// Whether the changes take a leased key of `shown` away from its owner, or back to an earlier write.
@@ -175,6 +181,21 @@ mod tests {
             assert_eq!(pending.loses(&kv(7, 10).into()), expected, "{restart}: {events:?}");
             assert!(!pending.loses(&kv(0, 10).into()));
         }
+    }
+
+    #[test]
+    fn a_leased_override_is_found_under_its_stored_key() {
+        let set = |key: &str| v1::Event {
+            r#type: Type::Set.into(),
+            kv: Some(v1::KeyValue { key: key.to_owned(), ..kv(7, 10) }),
+            ..Default::default()
+        };
+        let layers = Layers::new(&Bytes::from("app/"), &["canary/".to_owned()]).unwrap().unwrap();
+        let mut shown = Snapshot::default();
+        shown.apply(true, received(true, vec![set("app/k")]).into_changes().1);
+
+        assert!(!received(true, vec![set("canary/k")]).through(&layers).loses_leased_key(&shown));
+        assert!(received(true, vec![set("canary/other")]).through(&layers).loses_leased_key(&shown));
     }
 
     #[test]
