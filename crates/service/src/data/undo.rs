@@ -5,6 +5,7 @@
 //! plan is not held in memory: it is checked as a whole before the first write, and then computed again one transaction
 //! at a time.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -132,6 +133,8 @@ struct Step {
 #[derive(Debug, Default)]
 struct Summary {
     total_keys: u64,
+    /// The actions that occur.
+    actions: Vec<UndoAction>,
     /// Whether the writes need several transactions.
     is_split: bool,
     /// The keys that are deleted or overwritten.
@@ -259,6 +262,9 @@ impl Plan {
                 return Ok(Summary { forbidden: Some(step.report.key), ..summary });
             }
             summary.total_keys += 1;
+            if !summary.actions.contains(&step.report.action) {
+                summary.actions.push(step.report.action);
+            }
             if step.report.action.is_write() {
                 summary.is_split |= !size.add(&step, ATOMIC);
                 if let Some(stored) = store.get(&step.report.key) {
@@ -370,7 +376,7 @@ impl Service {
         view.narrow(from, to);
         let plan = Plan { from, to, user: view.user.as_deref().map(Arc::from), is_single_key };
         let checked = plan.clone();
-        let Summary { total_keys, is_split, replaced, first_replaced, forbidden } = view
+        let Summary { total_keys, actions, is_split, replaced, first_replaced, forbidden } = view
             .read(context, from, view.scan_cost_bytes(), move |store, range| checked.check(store, range))
             .await?;
         if let Some(key) = forbidden {
@@ -388,6 +394,10 @@ impl Service {
             is_irreversible,
             keys: Vec::new(),
         };
+        // A pass scans the whole range. A key can become one to skip after the plan was checked.
+        let is_needed = |pass: &&Pass| **pass == SKIPS || pass.iter().any(|action| actions.contains(action));
+        let passes =
+            if is_atomic { ATOMIC_PASSES } else { PASSES }.iter().filter(is_needed).copied().collect();
         let service = self.clone();
         let context = context.next_step();
         Ok(Run {
@@ -402,7 +412,7 @@ impl Service {
             annotation,
             reported: 0,
             debt: Duration::ZERO,
-            passes: if is_atomic { ATOMIC_PASSES } else { PASSES },
+            passes,
         })
     }
 
@@ -431,14 +441,14 @@ struct Run {
     /// How much longer the next transaction waits for a rate limit.
     debt: Duration,
     /// The current pass over the range, and the later ones.
-    passes: &'static [Pass],
+    passes: VecDeque<Pass>,
 }
 
 impl Run {
     /// Executes the next transaction; `None` at the end.
     async fn next(&mut self) -> Result<Option<UndoProgress>, Error> {
         while self.reported < self.progress.total_keys
-            && let Some((&pass, later)) = self.passes.split_first()
+            && let Some(&pass) = self.passes.front()
         {
             // The limit may have been lifted. The wait can be long, so it costs the view, like a client's pause.
             self.debt = self.debt.min(self.service.write_debt(&self.context));
@@ -457,7 +467,7 @@ impl Run {
             let mut steps = steps.map_err(|error| self.interrupted(error))?;
             self.view.put((view, slot));
             let Some(last) = steps.last() else {
-                self.passes = later;
+                self.passes.pop_front();
                 self.remaining = self.range.clone();
                 continue;
             };
