@@ -75,10 +75,15 @@ impl Form {
 /// Whether there are at least 16 bytes, and all are ASCII without escapes. The last chunk overlaps the previous one,
 /// because checking a remainder byte by byte would cost more than all the rest of a short key or value.
 fn is_plain_ascii(bytes: &[u8]) -> bool {
-    let is_plain = |chunk: &[u8; 16]| {
-        !chunk.iter().fold(false, |found, byte| found | needs_escape(*byte) | !byte.is_ascii())
-    };
-    bytes.last_chunk().is_some_and(is_plain) && bytes.as_chunks().0.iter().all(is_plain)
+    fn is_plain<const N: usize>(chunk: &[u8; N]) -> bool {
+        // As a signed number, a byte outside ASCII is less than a space too.
+        let is_special = |byte: u8| (byte.cast_signed() < 0x20) | (byte == b'"') | (byte == b'\\');
+        !chunk.iter().fold(false, |found, byte| found | is_special(*byte))
+    }
+    let (long_chunks, rest) = bytes.as_chunks::<64>();
+    bytes.last_chunk::<16>().is_some_and(is_plain)
+        && long_chunks.iter().all(is_plain)
+        && rest.as_chunks::<16>().0.iter().all(is_plain)
 }
 
 /// Consumes `expected` from the input; `None` if the input does not start with it.
@@ -117,6 +122,17 @@ fn escaped_len(text: &[u8]) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn any_special_byte_is_found_at_any_position() {
+        for len in 16..150 {
+            for (at, byte) in (0..len).flat_map(|at| (0..=u8::MAX).map(move |byte| (at, byte))) {
+                let mut bytes = vec![b'a'; len];
+                bytes[at] = byte;
+                assert_eq!(is_plain_ascii(&bytes), byte.is_ascii() && !needs_escape(byte), "{bytes:?}");
+            }
+        }
+    }
 
     #[test]
     fn the_length_of_escaped_text_is_exact() {

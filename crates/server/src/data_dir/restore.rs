@@ -32,7 +32,8 @@ use lograft_node::LoadError;
 use lograft_node::space::budget::Budget;
 use lograft_os::clock::now_s;
 use lograft_storage::snapshot::{
-    self, BackupStamp, Lines, SnapshotError, SnapshotFile, SnapshotHeader, SnapshotId,
+    self, BackupStamp, Lines, SnapshotError, SnapshotFile, SnapshotHeader, SnapshotId, SnapshotStream,
+    SnapshotWriter,
 };
 use lograft_storage::{Directory, DirectoryError, DirectoryState, FirstState, HostOs, Meta};
 use lograft_types::{
@@ -251,10 +252,14 @@ pub(super) fn write_directory(
         keys,
         outline: Default::default(),
     };
-    let new = drive(lograft_node::snapshot_writer(HostOs, dir, header, backup.lines), |writer, _| {
+    // The writer compares only the checksums, because several threads check the state sooner.
+    let contents = SnapshotStream::new(header, backup.lines);
+    let writer = SnapshotWriter::new(HostOs, dir, contents, Box::new(|_, _| Ok(()))).offline();
+    let new = drive(writer, |writer, _| {
         progress(writer.written_bytes(), backup.size_bytes);
         Ok(())
     })?;
+    lograft_node::verify(&new, load_threads())?;
     let ancestors = backup.cluster.map(|source| source.branch_at(BranchPoint { last, revision }));
     let meta = Meta { ancestors: ancestors.unwrap_or_default(), ..meta };
     let feature_level = lograft_node::snapshot_level(&new)?;

@@ -138,7 +138,7 @@ pub(super) fn evict_history(
     let oldest_revision = store.history_status().oldest_revision.get();
     let lines = snapshot_lines(store.lines());
     drop(store);
-    drive(snapshot_writer(HostOs, dir, header, lines), |_, _| Ok(()))?;
+    drive(snapshot_writer(HostOs, dir, header, lines).offline(), |_, _| Ok(()))?;
     warn!(limit_bytes = budget.limit_bytes, oldest_revision, "{}", warning.unwrap_or_default());
     Ok(true)
 }

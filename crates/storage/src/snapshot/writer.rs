@@ -19,6 +19,9 @@ use super::read_back::{CheckLines, ReadBack};
 /// previously queued writes.
 pub(super) const SYNC_BYTES: u64 = 256 << 10;
 
+/// The number of bytes between syncs without a log. It bounds the dirty pages, which count towards a memory limit.
+const OFFLINE_SYNC_BYTES: u64 = 16 << 20;
+
 /// Writes a snapshot. If it is dropped before it is done, a temporary file stays until
 /// [`super::remove_leftovers`] removes it. [`Self::abort`] removes it at once.
 pub struct SnapshotWriter<O: Os> {
@@ -29,6 +32,7 @@ pub struct SnapshotWriter<O: Os> {
     contents: SnapshotStream,
     check: Option<CheckLines<O>>,
     unsynced_bytes: u64,
+    max_unsynced_bytes: u64,
     stage: WriterStage<O>,
 }
 
@@ -85,8 +89,15 @@ impl<O: Os> SnapshotWriter<O> {
             contents,
             check: Some(check),
             unsynced_bytes: 0,
+            max_unsynced_bytes: SYNC_BYTES,
             stage: WriterStage::Create,
         }
+    }
+
+    /// Syncs less often, for a directory whose node is not running.
+    #[must_use]
+    pub fn offline(self) -> Self {
+        Self { max_unsynced_bytes: OFFLINE_SYNC_BYTES, ..self }
     }
 
     /// How many bytes of the file were written.
@@ -114,7 +125,7 @@ impl<O: Os> SnapshotWriter<O> {
                 self.stage = WriterStage::Write(self.os.create(&self.temporary).map_err(io("create"))?);
                 more(0)
             }
-            WriterStage::Write(mut output) if self.unsynced_bytes >= SYNC_BYTES => {
+            WriterStage::Write(mut output) if self.unsynced_bytes >= self.max_unsynced_bytes => {
                 output.sync().map_err(io("sync"))?;
                 self.stage = WriterStage::Write(output);
                 self.unsynced_bytes = 0;
