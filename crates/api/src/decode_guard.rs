@@ -134,14 +134,12 @@ fn check_json(document: &[u8], max_fields: usize) -> Result<usize, Error> {
         return Ok(0);
     }
     let mut decoded_bytes = 0;
-    let mut bytes = document.iter();
-    let mut is_in_text = false;
+    let mut rest = document;
     let mut fields = 0;
-    while let Some(byte) = bytes.next() {
+    while let Some(byte) = rest.split_off_first() {
         match byte {
-            b'"' => is_in_text = !is_in_text,
-            b'\\' => _ = bytes.next(),
-            b',' | b'{' if !is_in_text => {
+            b'"' => rest = after_string(rest),
+            b',' | b'{' => {
                 decoded_bytes += if *byte == b'{' { JSON_OBJECT_BYTES } else { JSON_FIELD_BYTES };
                 fields += 1;
                 check_count(fields, max_fields)?;
@@ -150,6 +148,17 @@ fn check_json(document: &[u8], max_fields: usize) -> Result<usize, Error> {
         }
     }
     Ok(if fields > MAX_FIELDS { decoded_bytes } else { 0 })
+}
+
+/// Skips a JSON string whose opening quote has been consumed.
+fn after_string(mut rest: &[u8]) -> &[u8] {
+    while let Some(at) = memchr::memchr2(b'"', b'\\', rest) {
+        if rest[at] == b'"' {
+            return &rest[at + 1..];
+        }
+        rest = rest.get(at + 2..).unwrap_or_default();
+    }
+    &[]
 }
 
 fn check_count(fields: usize, max_fields: usize) -> Result<(), Error> {

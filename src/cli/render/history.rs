@@ -61,9 +61,13 @@ impl ChangeLines {
         }
         let mut text = String::new();
         for (cells, detail) in rows {
-            let cells = cells.iter().zip(&self.widths).map(|(cell, width)| format!("{cell:<width$}"));
-            text += &(cells.collect::<Vec<_>>().join("  ") + "\n");
-            text.extend(detail.split_terminator('\n').map(|line| format!("    {line}\n")));
+            for (column, (cell, width)) in cells.iter().zip(&self.widths).enumerate() {
+                let gap = if column + 1 < cells.len() { width - cell.chars().count() + 2 } else { 0 };
+                text += cell;
+                text.extend(std::iter::repeat_n(' ', gap));
+            }
+            text.push('\n');
+            text.extend(detail.split_terminator('\n').flat_map(|line| ["    ", line, "\n"]));
         }
         text
     }
@@ -216,6 +220,15 @@ pub fn key_diff(before: Option<&v1::KeyVersion>, after: Option<&v1::KeyVersion>)
 
 /// The hunks of a unified diff.
 fn hunks(old: &str, new: &str) -> String {
+    // Most values have a single line, for which the search for common lines would take most of the time.
+    if ![old, new].iter().any(|text| text.contains('\n') || text.contains('\r')) {
+        return match (old, new) {
+            ("", _) => ["@@ -0,0 +1 @@\n+", new, "\n"].concat(),
+            (_, "") => ["@@ -1 +0,0 @@\n-", old, "\n"].concat(),
+            _ => ["@@ -1 +1 @@\n-", old, "\n+", new, "\n"].concat(),
+        };
+    }
+
     // Most values have no final line break. That is worth a note only if the other value has one.
     let is_unterminated = !old.ends_with('\n') && !new.ends_with('\n');
     let [old, new] = [old, new]
@@ -301,6 +314,10 @@ mod tests {
     #[test]
     fn text_is_diffed_by_line_and_other_values_by_size() {
         let diff = |old: &[u8], new: &[u8]| key_diff(Some(&version(old)), Some(&version(new)));
+        for (old, new) in [("a", "b"), ("", "b"), ("a", "")] {
+            let terminated = |text: &str| if text.is_empty() { String::new() } else { format!("{text}\n") };
+            assert_eq!(hunks(old, new), hunks(&terminated(old), &terminated(new)));
+        }
         assert_eq!(diff(b"a", b"a\nb"), "@@ -1 +1,2 @@\n a\n+b\n");
         assert_eq!(diff(b"a\n", b"a"), "@@ -1 +1 @@\n-a\n+a\n\\ No newline at end of file\n");
         assert_eq!(diff(b"a", b"\xff\xfe"), "value: text, 1 B -> binary, 2 B\n");

@@ -68,7 +68,8 @@ impl<'de> Visitor<'de> for KnownFields {
 
     fn visit_str<E>(self, text: &str) -> Result<Value, E> {
         // Go's base64 decoder ignores line breaks, which MIME encoders insert.
-        Ok(if self.kind == Kind::Bytes { text.replace(['\r', '\n'], "").into() } else { text.into() })
+        let is_wrapped = self.kind == Kind::Bytes && (text.contains('\n') || text.contains('\r'));
+        Ok(if is_wrapped { text.replace(['\r', '\n'], "").into() } else { text.into() })
     }
 
     fn visit_i64<E>(self, number: i64) -> Result<Value, E> {

@@ -1,11 +1,11 @@
 //! `lograft cp` and `mv`, which import keys from the store itself, and `lograft diff` of two prefixes.
 
-use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
 use bytes::Bytes;
 use clap::Args;
+use itertools::Itertools;
 use lograft_client::{Client, Entry, Error, v1};
 
 use super::super::lifetime::Lifetimes;
@@ -151,28 +151,30 @@ pub fn diff(
     let compare = async {
         let header = client.raw().history_status().await?.header;
         let revision = header.map_or(0, |header| header.revision);
-        let mut pairs = BTreeMap::<_, [_; 2]>::new();
-        for (side, name) in names.into_iter().enumerate() {
-            let entries = read(&client, name, is_prefix, revision).await?;
+        let [ones, others] = names.map(|name| read(&client, name, is_prefix, revision));
+        let (ones, others) = tokio::try_join!(ones, others)?;
+        for (name, entries) in names.into_iter().zip([&ones, &others]) {
             if entries.is_empty() && !hint::wildcard(name) {
                 print_stderr(&format!("{} selects no key", quote_key(name)));
             }
-            for entry in entries {
-                pairs.entry(entry.key()[name.len()..].to_vec()).or_default()[side] = Some(version(&entry));
-            }
         }
-        if pairs.is_empty() {
+        if ones.is_empty() && others.is_empty() {
             return Err(Failure::invalid(
                 "nothing to compare; prefixes end with a slash: `lograft diff prod/ staging/`",
             ));
         }
-        pairs.retain(|rest, _| !exclusions.covers(&names, rest));
-        pairs.retain(|_, [one, other]| {
-            one.as_ref().map(v1::KeyVersion::raw_value) != other.as_ref().map(v1::KeyVersion::raw_value)
-        });
-        let diffs = pairs.into_iter().map(|(rest, [before, after])| {
-            let (key, key_bytes) = text_or_bytes(&rest);
-            v1::KeyDiff { key, key_bytes, before, after }
+
+        let [ones, others] = [(names[0], &ones), (names[1], &others)]
+            .map(|(name, entries)| entries.iter().map(move |entry| (&entry.key()[name.len()..], entry)));
+        let diffs = ones.merge_join_by(others, |one, other| one.0.cmp(other.0)).filter_map(|pair| {
+            let (one, other) = pair.left_and_right();
+            let (rest, _) = one.or(other)?;
+            let [one, other] = [one, other].map(|side| side.map(|(_, entry)| entry));
+            if one.map(Entry::value) == other.map(Entry::value) || exclusions.covers(&names, rest) {
+                return None;
+            }
+            let (key, key_bytes) = text_or_bytes(rest);
+            Some(v1::KeyDiff { key, key_bytes, before: one.map(version), after: other.map(version) })
         });
         Ok(v1::DiffResponse {
             header,

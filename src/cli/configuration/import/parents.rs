@@ -2,6 +2,7 @@
 //! nested export does not.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Included, Unbounded};
 
 use bytes::Bytes;
 use lograft_client::Client;
@@ -15,13 +16,15 @@ use crate::cli::exit::{print_first, print_stderr};
 pub(super) async fn warn(client: &Client, contents: &Contents, plan: &Plan) {
     let removals = plan.changes.iter().filter(|change| change.action == Action::Remove);
     let removed: BTreeSet<&[u8]> = removals.map(|change| &change.key[..]).collect();
-    let mut parents: BTreeMap<Vec<u8>, Vec<u8>> =
-        contents.records.keys().filter_map(|key| parent_and_child(contents, key)).collect();
+    let mut parents = parents_in_file(contents);
     for prefix in prefixes(contents) {
         let mut stored = client.list(prefix).keys_only();
+        let mut records = contents.records.range::<[u8], _>((Included(prefix), Unbounded)).peekable();
         // An error must not fail the import, which needs permissions only for its own keys.
         while let Some(Ok(entry)) = stored.next().await {
-            if !removed.contains(entry.key()) {
+            while records.next_if(|(key, _)| key[..] < *entry.key()).is_some() {}
+            let is_in_file = records.peek().is_some_and(|(key, _)| key[..] == *entry.key());
+            if !is_in_file && !removed.contains(entry.key()) {
                 parents.extend(parent_and_child(contents, entry.key()));
             }
         }
@@ -42,6 +45,21 @@ pub(super) async fn warn(client: &Client, contents: &Contents, plan: &Plan) {
     print_stderr(&format!(
         "YAML and nested JSON cannot export that: delete the key or the folder with `lograft del`{prune}"
     ));
+}
+
+/// Returns the topmost keys of the file that have others below them, each with the last of those.
+fn parents_in_file(contents: &Contents) -> BTreeMap<Vec<u8>, Vec<u8>> {
+    let mut parents = BTreeMap::new();
+    // The earlier keys with which the current one begins.
+    let mut starts: Vec<&[u8]> = Vec::new();
+    for key in contents.records.keys() {
+        starts.retain(|start| key.starts_with(start));
+        if let Some(parent) = starts.iter().find(|start| key[start.len()] == b'/') {
+            parents.insert(parent.to_vec(), key.to_vec());
+        }
+        starts.push(key);
+    }
+    parents
 }
 
 /// The prefixes to list: the file's top-level names if they are few, because its prefix may cover far more keys.

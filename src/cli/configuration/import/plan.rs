@@ -115,7 +115,8 @@ impl Plan {
         if !contents.prunes {
             plan.remove_absent(client, contents).await?;
         }
-        plan.changes.sort_by_key(|change| (change.action == Action::Remove, change.key.clone()));
+        let is_removal = |change: &Change| change.action == Action::Remove;
+        plan.changes.sort_by(|one, other| (is_removal(one), &one.key).cmp(&(is_removal(other), &other.key)));
         Ok(plan)
     }
 
@@ -170,7 +171,7 @@ impl Plan {
     ) -> Result<Self, Error> {
         let mut plan = self;
         let lifetimes = Lifetimes::new(client);
-        let mut missing = BTreeMap::new();
+        let mut unexpired = Vec::new();
         for (key, record) in &contents.records {
             let expires = match record.deadline_ms {
                 Some(deadline_ms) => lifetimes.moment(deadline_ms).await?,
@@ -179,12 +180,11 @@ impl Plan {
             if record.deadline_ms.is_some() && expires.is_none() {
                 plan.expired.push(key.clone());
             } else {
-                missing.insert(
-                    &key[..],
-                    Wanted { record, expires, is_moved: contents.sources.contains_key(key) },
-                );
+                let is_moved = contents.sources.contains_key(key);
+                unexpired.push((&key[..], Wanted { record, expires, is_moved }));
             }
         }
+        let mut missing = BTreeMap::from_iter(unexpired);
 
         let mut leased = Vec::new();
         while let Some(entry) = stored.try_next().await? {

@@ -101,19 +101,25 @@ fn text_at<'a>(node: &'a Node, path: &str) -> Option<&'a str> {
 pub(super) fn scalar(text: &str) -> String {
     const WORDS: &[&str] =
         &["y", "n", "yes", "no", "on", "off", "true", "false", "null", "inf", "infinity", "nan"];
+    // Without branches, the check is vectorized.
+    let is_plain_byte =
+        |byte: u8| byte.is_ascii_alphanumeric() | matches!(byte, b'_' | b'-' | b'.' | b'/' | b'@');
     let is_plain = text.starts_with(|first: char| first.is_ascii_alphabetic() || first == '/')
-        && text.chars().all(|letter| letter.is_ascii_alphanumeric() || "_-./@".contains(letter))
+        && text.bytes().fold(true, |is_plain, byte| is_plain & is_plain_byte(byte))
         && !WORDS.iter().any(|word| text.eq_ignore_ascii_case(word));
     if is_plain { text.to_owned() } else { printable(&Value::from(text).to_string()) }
 }
 
 /// Escapes the characters that JSON allows in strings, and YAML does not.
 pub(super) fn printable(json: &str) -> String {
-    let escape = |letter| match letter {
-        '\u{7f}'..='\u{9f}' | '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}' => {
-            format!("\\u{:04x}", letter as u32)
+    let mut text = String::with_capacity(json.len());
+    for letter in json.chars() {
+        match letter {
+            '\u{7f}'..='\u{9f}' | '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}' => {
+                text += &format!("\\u{:04x}", letter as u32);
+            }
+            _ => text.push(letter),
         }
-        _ => letter.to_string(),
-    };
-    json.chars().map(escape).collect()
+    }
+    text
 }
