@@ -14,6 +14,7 @@
 mod cluster;
 mod incidents;
 mod memory;
+mod probe_failure;
 mod rejoin;
 mod upgrade;
 mod uploads;
@@ -28,7 +29,8 @@ use lograft_proto::v1;
 use serde::Serialize;
 
 pub use cluster::term;
-use cluster::{Cluster, ProbeFailure, failure, node_id};
+use cluster::{Cluster, failure, node_id};
+use probe_failure::ProbeFailure;
 pub use upgrade::{MemberVersion, Upgrade, UpgradeState};
 pub use uploads::{backup_flags, is_backup_behind, last_backup_check, newest_backed_up, usual_backup};
 
