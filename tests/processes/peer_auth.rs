@@ -19,7 +19,7 @@ use super::rejoin::{peer_url, rejoined, voter, wipe};
 /// The version of the peer protocol.
 const PROTOCOL: u32 = 4;
 
-/// A caller that claims to have been added this late is not told that it was removed.
+/// A caller that claims to have been added this late gets no notice of its removal.
 const NEVER_REMOVED: u64 = 1 << 30;
 
 fn meta(node: &Node) -> Meta {
@@ -71,7 +71,7 @@ impl Impostor {
         })
         .await;
 
-        // It repeats what it was told, and offers the oldest possible secret.
+        // It repeats what it has received, and offers the oldest possible secret.
         let challenge = challenge.expect("a challenge").into_inner();
         let secret = Some(v1::PeerSecret { key: vec![0; 32].into(), created_ms: 0 });
         let proof =

@@ -339,7 +339,7 @@ async fn a_forwarded_request_inherits_the_remaining_timeout_of_its_client() {
 }
 
 #[tokio::test]
-async fn queued_writes_leave_room_for_a_renewal_of_their_tenant() {
+async fn queued_writes_leave_space_for_a_renewal_of_their_tenant() {
     let Bench { handle, actor: _actor, _data, .. } =
         bench(3, Limits { max_pending_requests: 1, ..Limits::default() });
     let answer =

@@ -29,7 +29,7 @@ use crate::free_memory::Backing;
 /// The fairness factor: one user or client address may hold at most this many times as much of a pool as remains free.
 pub(crate) const FACTOR: usize = 3;
 
-/// The same for all addresses of an IPv6 network together.
+/// The fairness factor for all addresses of an IPv6 network together.
 const NETWORK_FACTOR: usize = 2 * FACTOR + 1;
 
 /// The unit of fair sharing on a node: a user or a client address.
@@ -461,7 +461,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_leaves_room_for_its_neighbors_and_a_network_for_other_networks() {
+    fn an_address_leaves_space_for_its_neighbors_and_a_network_for_other_networks() {
         let at = |address: &str| Tenant::from_address(address.parse().unwrap());
         assert_eq!(at("::ffff:10.0.0.1"), at("10.0.0.1"));
         let pool = Pool::new(600);

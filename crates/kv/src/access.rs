@@ -15,7 +15,7 @@
 //!
 //! A user authenticates with a certificate, with a token of which only the SHA-256 is stored, or with a password of
 //! which only the bcrypt hash is stored. The state machine has no clock, so the node that authenticates a request
-//! checks expiry, and the node that needs the room of an expired token removes it.
+//! checks expiry, and the node that needs the space of an expired token removes it.
 
 mod change;
 mod grants;

@@ -93,7 +93,7 @@ pub enum Feature {
     /// The history records why a key was deleted.
     DeleteCause,
     /// The tokens that restore an operator's access fit into a full auth state.
-    RecoveryHasRoom,
+    RecoveryAboveLimit,
     /// With authentication enabled, a peer port without certificates serves only members.
     Dialback,
     /// A compaction can also purge the discarded values from every member's files.
@@ -117,7 +117,7 @@ impl Feature {
             Self::TtlOutsideLeaseQuota | Self::TtlStartsAtWrite | Self::RootTokenOnce | Self::DeleteCause => {
                 5
             }
-            Self::RecoveryHasRoom
+            Self::RecoveryAboveLimit
             | Self::Dialback
             | Self::Purge
             | Self::Annotations

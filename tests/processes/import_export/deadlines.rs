@@ -125,7 +125,7 @@ async fn an_export_of_the_past_names_what_has_ended_and_fails_if_a_deadline_is_l
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_permissions_for_the_keys_suffice_whoever_gave_them_their_ttls() {
+async fn the_permissions_for_the_keys_suffice_whichever_user_gave_them_their_ttls() {
     let store = Store::start(&[]).await;
     for (user, role) in [("reader", "--read a/"), ("writer", "--read a/ --write a/ --read b/ --write b/")] {
         store.ok(&format!("role set {user} {role}"), "");

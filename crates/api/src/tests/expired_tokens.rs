@@ -52,7 +52,7 @@ async fn a_change_removes_only_the_oldest_expired_tokens_that_it_needs_and_audit
     let oldest = add_dated(&api, "ann", 1).await;
     let valid = add_dated(&api, "ann", u32::MAX.into()).await;
     add_token(&api.user("root"), "ann").await.unwrap();
-    assert_eq!(reason(oldest.get(get("a")).await), Reason::TokenExpired, "there was room");
+    assert_eq!(reason(oldest.get(get("a")).await), Reason::TokenExpired, "there was space");
 
     fill(&api).await;
     let added = add_token(&api.user("root"), "ann").await.unwrap();
@@ -66,7 +66,7 @@ async fn a_change_removes_only_the_oldest_expired_tokens_that_it_needs_and_audit
 }
 
 #[tokio::test]
-async fn concurrent_changes_all_get_the_room_of_expired_tokens() {
+async fn concurrent_changes_all_get_the_space_of_expired_tokens() {
     let api = Client::new().with_auth().await;
     for _ in 0..10 {
         add_dated(&api, "ann", 1_700_000_001).await;
@@ -96,7 +96,7 @@ async fn a_change_that_cannot_fit_or_is_denied_removes_no_token() {
 }
 
 #[tokio::test]
-async fn before_the_upgrade_a_root_token_gets_the_room_of_expired_tokens() {
+async fn before_the_upgrade_a_root_token_gets_the_space_of_expired_tokens() {
     let api = Client::new().with_auth().await;
     api.apply(Command::Upgrade { feature_level: 5 }).await;
     let expired = add_dated(&api, "ann", 1).await;
@@ -115,7 +115,7 @@ async fn before_the_upgrade_a_root_token_gets_the_room_of_expired_tokens() {
 }
 
 #[tokio::test]
-async fn both_recoveries_have_room_among_unexpired_tokens() {
+async fn both_recoveries_have_space_among_unexpired_tokens() {
     let api = Client::new().with_auth().await;
     fill(&api).await;
     for _ in 0..2 {

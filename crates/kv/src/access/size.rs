@@ -1,4 +1,4 @@
-//! The size limit of the roles and users, and how to make room below it.
+//! The size limit of the roles and users, and how to free space below it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ const MAX_RECOVERY_BYTES: u64 = 2 * MAX_ACCESS_BYTES;
 impl Access {
     /// The size up to which `change` may grow the state.
     pub(super) fn max_bytes_for(&self, change: &AccessChange, feature_level: u32) -> u64 {
-        let recovery_has_room = Feature::RecoveryHasRoom.is_enabled_at(feature_level);
+        let may_exceed_limit = Feature::RecoveryAboveLimit.is_enabled_at(feature_level);
         match change {
             _ if self.rules == PermissionRules::Etcd => u64::MAX,
             // These changes add a bounded number of bytes, and must always work.
@@ -23,9 +23,9 @@ impl Access {
             | AccessChange::Logout { .. }
             | AccessChange::Disable
             | AccessChange::SetRules(_) => u64::MAX,
-            AccessChange::AddRootToken { .. } if recovery_has_room => u64::MAX,
+            AccessChange::AddRootToken { .. } if may_exceed_limit => u64::MAX,
             AccessChange::AddToken { user, .. }
-                if recovery_has_room && !self.enabled && self.is_operator(user) =>
+                if may_exceed_limit && !self.enabled && self.is_operator(user) =>
             {
                 MAX_RECOVERY_BYTES
             }
@@ -46,8 +46,8 @@ impl Access {
     ///
     /// An operator keeps their last token. A wrong `now_s` must not lock them out, and an operator without a token
     /// would seem to have a certificate.
-    pub fn tokens_to_make_room(&self, change: &AccessChange, now_s: u64) -> Option<Vec<(String, String)>> {
-        // An invalid change needs no room.
+    pub fn tokens_to_evict(&self, change: &AccessChange, now_s: u64) -> Option<Vec<(String, String)>> {
+        // An invalid change needs no space.
         let changed_bytes = self.clone().with(change).map_or(0, |changed| changed.limited_bytes());
         let mut excess_bytes = changed_bytes.saturating_sub(MAX_ACCESS_BYTES);
         // Without this exception, an expired token in `--root-token-file` would come back as a new one.

@@ -238,7 +238,7 @@ enum Records {
         by_key: Arc<[u32]>,
         /// With the first key, the place of all. Eviction needs it for each changeset that it removes behind this one.
         shared: Shared,
-        /// It is here rather than in the author, because this variant has room for it.
+        /// It is here rather than in the author, because this variant has space for it.
         message: Option<Arc<str>>,
     },
 }

@@ -224,13 +224,13 @@ impl<Id: Copy + Ord> WriteQueue<Id> {
             return Some(self.turn(first, true));
         }
         match self.window.space() {
-            Space::Nobody => return None,
+            Space::Full => return None,
             Space::OnlyExpiry => {
                 let expiry = self.flows.range(Flow::Expiry { is_key_ttl: false }..);
                 let first = expiry.filter_map(|(_, state)| state.position.as_ref()).filter(is_free).min()?;
                 return Some(self.turn(first, false));
             }
-            Space::Everybody => {}
+            Space::AllFlows => {}
         }
         if first.is_heavy {
             return Some(self.turn(first, false));

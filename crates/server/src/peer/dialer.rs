@@ -101,7 +101,7 @@ pub struct Dialer {
     tunnels: Arc<Tunnels>,
     /// Serves the tunnels that this node opens; `None` if every member can dial it.
     tunnel_port: Option<Arc<Port>>,
-    /// Authenticates this node on each connection, and makes it trust whoever answers.
+    /// Authenticates this node on each connection, and makes it trust the process that responds.
     dialback: Option<Dialback>,
 }
 

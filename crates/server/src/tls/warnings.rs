@@ -1,4 +1,4 @@
-//! What an operator is told about a port's TLS files.
+//! Warnings about a port's TLS files.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime};

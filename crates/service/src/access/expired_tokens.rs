@@ -1,7 +1,7 @@
-//! Removes expired tokens when a change of the auth state needs their room.
+//! Removes expired tokens when a change of the auth state needs their space.
 //!
 //! Until then a token stays, so that its client learns that it has expired. That also limits the harm of a clock that
-//! is ahead: its node removes nothing while there is room, and otherwise only the few tokens that expire first.
+//! is ahead: its node removes nothing while there is space, and otherwise only the few tokens that expire first.
 //!
 //! The node that handles the change chooses the tokens, and removes them with ordinary commands. So the state machine
 //! needs no clock, and this works at every feature level.
@@ -20,11 +20,11 @@ const MAX_REMOVALS: usize = 64;
 
 impl Service {
     /// Removes expired tokens until `change` fits, in the name of the user of `refused`, the command that carries it.
-    /// Then runs `attempt` to repeat that command. Another change may take the room first.
+    /// Then runs `attempt` to repeat that command. Another change may take the space first.
     ///
     /// # Errors
-    /// Fails with [`Reason::AuthStateFull`], and removes nothing, if the expired tokens take too little room.
-    pub(crate) async fn with_room<T>(
+    /// Fails with [`Reason::AuthStateFull`], and removes nothing, if the expired tokens take too little space.
+    pub(crate) async fn with_space<T>(
         &self,
         context: &RequestContext,
         refused: &Command,
@@ -34,13 +34,13 @@ impl Service {
         // Concurrent changes would all choose the same tokens.
         let turn = timeout_at(context.deadline, self.0.token_removal.lock()).await;
         if Instant::now() >= context.deadline {
-            let message = "not applied: the node is still removing expired tokens to make room: retry";
+            let message = "not applied: the node is still removing expired tokens to free space: retry";
             return Err(Error::rejected(Reason::Overloaded, message));
         }
 
         let (access, _) =
             self.0.node.read_access(Consistency::Linearizable).await.map_err(Error::not_applied)?;
-        let Some(expired) = access.tokens_to_make_room(change, now_s()) else {
+        let Some(expired) = access.tokens_to_evict(change, now_s()) else {
             return Err((&Refusal::AccessFull).into());
         };
         for tokens in expired.chunks(MAX_REMOVALS) {

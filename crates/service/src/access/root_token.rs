@@ -75,7 +75,7 @@ impl Service {
                     return Err((&refusal).into());
                 };
                 // The next round repeats the command.
-                self.with_room(context, &command, change, async { Ok(()) }).await?;
+                self.with_space(context, &command, change, async { Ok(()) }).await?;
             }
         };
 

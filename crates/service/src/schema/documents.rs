@@ -159,7 +159,9 @@ fn describe(view: &View, after: &Store, schema: &Schema, folder: &[u8], violatio
     } else if may_read || after.last_changed(&key) > view.store.revision() {
         format!("{} does not fit the schema of {prefix}: {rule}", quote(&key))
     } else {
-        format!("the result does not fit the schema of {prefix}; a user who may read that prefix is told why")
+        format!(
+            "the result does not fit the schema of {prefix}; a user who may read that prefix gets the details"
+        )
     };
     Error::rejected(Reason::SchemaViolation, format!("not applied: {why}"))
 }

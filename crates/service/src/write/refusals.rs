@@ -35,7 +35,7 @@ impl Service {
             },
             (Refusal::AccessFull, Command::Access(change)) => loop {
                 let reply =
-                    self.with_room(context, &command, change, self.propose(context, &command)).await?;
+                    self.with_space(context, &command, change, self.propose(context, &command)).await?;
                 match &reply.value {
                     Effect::Refused(Refusal::AccessFull) => {}
                     Effect::Refused(Refusal::Unauthenticated | Refusal::Forbidden) => {

@@ -44,8 +44,8 @@ fn joined(first: &str, second: &str) -> [String; 9] {
     ]
 }
 
-/// Files in which `second` is damaged.
-fn damaged(first: &str, second: &str) -> Vec<Vec<u8>> {
+/// Files in which `second` is corrupt.
+fn corrupt_files(first: &str, second: &str) -> Vec<Vec<u8>> {
     let mut files = vec![
         format!("{first}{}", second.replace('\n', r"\n")),
         format!("{first}{}", second.replace("-----", "\u{2014}")),
@@ -81,11 +81,11 @@ fn every_block_counts_however_the_files_were_joined() {
 }
 
 #[test]
-fn a_damaged_block_fails_the_whole_file() {
-    for file in damaged(&list(1).pem().unwrap(), &list(2).pem().unwrap()) {
+fn a_corrupt_block_fails_the_whole_file() {
+    for file in corrupt_files(&list(1).pem().unwrap(), &list(2).pem().unwrap()) {
         assert!(revoked_serials(&file).is_err(), "{}", file.escape_ascii());
     }
-    for file in damaged(&certificate_and_key().0, &certificate_and_key().0) {
+    for file in corrupt_files(&certificate_and_key().0, &certificate_and_key().0) {
         assert!(certificates(&file).is_err(), "{}", file.escape_ascii());
     }
 }
@@ -120,7 +120,7 @@ fn a_block_that_would_have_no_effect_is_an_error_unless_it_is_commented_out() {
 #[test]
 fn no_error_has_a_part_of_a_key() {
     let (_, key) = certificate_and_key();
-    let mut files = damaged("", &key);
+    let mut files = corrupt_files("", &key);
     files.push(key.replacen("-----\n", "", 1).into_bytes());
     for file in files {
         let errors = [

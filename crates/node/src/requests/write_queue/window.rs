@@ -71,9 +71,9 @@ impl Costs {
 
 /// Which flows the window has space for.
 pub(super) enum Space {
-    Nobody,
+    Full,
     OnlyExpiry,
-    Everybody,
+    AllFlows,
 }
 
 /// The state of the window when a write was dispatched.
@@ -110,17 +110,17 @@ impl Window {
 
     pub(super) fn space(&self) -> Space {
         if self.drains_left > 0 {
-            return if self.used.all == 0 { Space::Everybody } else { Space::Nobody };
+            return if self.used.all == 0 { Space::AllFlows } else { Space::Full };
         }
         let size = self.periods[0].max_cost_per_ms.combine(self.periods[1].max_cost_per_ms, |now, before| {
             self.base.max(ROUND_TRIPS * self.round_trip_ms() * now.max(before))
         });
         if self.used.all >= size.all {
-            Space::Nobody
+            Space::Full
         } else if self.used.tenants >= size.tenants {
             Space::OnlyExpiry
         } else {
-            Space::Everybody
+            Space::AllFlows
         }
     }
 

@@ -97,7 +97,7 @@ pub(crate) fn check_survey(config: &ServerConfig, survey: &Survey) -> Vec<Findin
     findings
 }
 
-/// Warns if the clients will be told of an older etcd than they know.
+/// Warns if the clients will see an older version of etcd than before.
 fn check_version(reported: &str, minor_version: Option<u32>) -> Option<Finding> {
     let minor = minor_version?;
     let reported_minor: u32 = reported.strip_prefix("3.")?.split('.').next()?.parse().ok()?;
