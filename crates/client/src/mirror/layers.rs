@@ -44,18 +44,19 @@ impl Layers {
         is_reset: bool,
         changes: BTreeMap<Bytes, Change>,
     ) -> BTreeMap<Bytes, Change> {
-        let name = |key: &Bytes| {
+        let name_and_cause = |(key, change): (&Bytes, &Change)| {
             let prefix = self.prefixes.iter().find(|prefix| key.starts_with(prefix))?;
-            Some(key.slice(prefix.len()..))
+            let cause = if let Change::Delete { cause, .. } = change { *cause } else { None };
+            Some((key.slice(prefix.len()..), cause))
         };
-        let names: Vec<_> = changes.keys().filter_map(name).collect();
+        let names: Vec<_> = changes.iter().filter_map(name_and_cause).collect();
         self.stored.apply(is_reset, changes);
 
-        let shown = |name: Bytes| {
+        let shown = |(name, cause): (Bytes, _)| {
             let mut keys = self.prefixes.iter().map(|prefix| [&prefix[..], &name].concat());
             let winner = keys.clone().rev().find_map(|key| self.stored.get(key));
             let key = Bytes::from(keys.next().expect("a mirror should have a prefix"));
-            let deletion = || Change::Delete { key: key.clone(), revision: 0, cause: None };
+            let deletion = || Change::Delete { key: key.clone(), revision: 0, cause };
             let set = |winner: &Entry| {
                 let mut entry = winner.clone();
                 entry.key = key.clone();

@@ -196,6 +196,9 @@ mod tests {
 
         assert!(!received(true, vec![set("canary/k")]).through(&layers).loses_leased_key(&shown));
         assert!(received(true, vec![set("canary/other")]).through(&layers).loses_leased_key(&shown));
+        let cause = v1::DeleteCause::Revoked.into();
+        let unlisted = v1::Event { r#type: Type::Delete.into(), cause, ..set("canary/k") };
+        assert!(!received(true, vec![unlisted]).through(&layers).loses_leased_key(&shown));
     }
 
     #[test]

@@ -8,7 +8,7 @@ use super::{HOUR, node};
 use crate::{Client, Error, Reason, Ttl};
 
 #[tokio::test(start_paused = true)]
-async fn the_next_endpoint_is_tried_if_a_connection_takes_over_70_ms() {
+async fn the_next_endpoint_is_tried_if_a_connection_takes_over_50_ms() {
     let (port, ..) = node().await;
     let client = Client::connect(&format!("127.0.0.1:999,{}", port.address)).unwrap();
     assert!(timeout(Duration::from_millis(100), client.set("k", "v")).await.is_ok_and(|set| set.is_ok()));

@@ -62,6 +62,24 @@ async fn a_restart_during_a_mistake_gets_the_last_valid_value_from_the_file() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_large_file_is_rewritten_less_often() {
+    let (_port, client, _) = node().await;
+    let dir = tempdir().unwrap();
+    let path = dir.path().join("mirror");
+    let _mirror = client.mirror("m/").file(&path).await.unwrap();
+    let size_bytes = || fs::metadata(&path).unwrap().len();
+    sleep(SECOND).await;
+    client.set("m/large", "x".repeat(1 << 20)).await.unwrap();
+    sleep(SECOND / 10).await;
+    client.delete("m/large").await.unwrap();
+
+    sleep(SECOND / 4).await;
+    assert!(size_bytes() > 1 << 20);
+    sleep(SECOND).await;
+    assert!(size_bytes() < 1 << 10);
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_last_override_wins_for_as_long_as_it_exists() {
     let (_port, client, _) = node().await;
     client.txn().set("m/k", "base").set("zone/k", "zone").set("host/k", "host").await.unwrap();
