@@ -229,3 +229,18 @@ pub fn simulate(network: Rc<dyn Network>) {
 pub fn simulated() -> Option<Rc<dyn Network>> {
     SIMULATED.with_borrow(Clone::clone)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_dual_stack_listener_accepts_both_families() {
+        let listener = Listener::bind_dual_stack(0).await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let connects = async |address: SocketAddr| tokio::net::TcpStream::connect(address).await.is_ok();
+        assert!(connects((Ipv4Addr::LOCALHOST, port).into()).await);
+        let has_ipv6 = TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).await.is_ok();
+        assert_eq!(connects((Ipv6Addr::LOCALHOST, port).into()).await, has_ipv6);
+    }
+}
