@@ -26,8 +26,10 @@ macro_rules! defer_huge_pages {
 #[doc(hidden)]
 pub extern "C" fn defer() {
     // The parent process may have turned them off for good.
-    IS_DEFERRED.store(platform::allows_huge_pages(), Ordering::Relaxed);
-    platform::allow_huge_pages(false);
+    if platform::allows_huge_pages() {
+        IS_DEFERRED.store(true, Ordering::Relaxed);
+        platform::allow_huge_pages(false);
+    }
 }
 
 /// Allows huge pages again if they were deferred. Call this before starting another program, which inherits the setting.

@@ -144,6 +144,16 @@ async fn a_job_on_a_terminal_or_in_a_container_is_stopped_too() {
     }
 }
 
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+async fn a_job_may_use_huge_pages_if_its_caller_may() {
+    let cluster = Cluster::start(1).await;
+    let line =
+        "grep THP /proc/self/status >caller; $LOGRAFT lock job -- grep THP /proc/self/status >own; sh job";
+    let job = Job::start(&cluster.nodes[0].endpoint(), &format!("sh -c '{line}'")).await;
+    assert_eq!(job.read("own"), job.read("caller"));
+}
+
 #[derive(Clone, Copy, Debug)]
 enum Fault {
     CutOff,
