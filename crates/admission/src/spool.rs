@@ -18,7 +18,7 @@ use lograft_node::Encoder;
 use lograft_node::space::budget::{Budget, Pressure};
 use lograft_runtime::tasks::blocking;
 use lograft_storage::snapshot::SnapshotError;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tracing::warn;
 
 use crate::memory::{detect_budget, used_bytes};
@@ -51,6 +51,9 @@ pub struct Spool {
     /// False once the file could not be created.
     has_disk: bool,
     max_memory_bytes: Option<u64>,
+    budget: Budget,
+    /// Detecting the budget reads several files, which takes too long to do it for each chunk.
+    budget_detected_at: Instant,
     old_states: OldStates,
 }
 
@@ -78,6 +81,8 @@ impl Spool {
             dir,
             has_disk: true,
             max_memory_bytes,
+            budget: detect_budget(max_memory_bytes),
+            budget_detected_at: Instant::now(),
             old_states,
         }
     }
@@ -89,8 +94,11 @@ impl Spool {
     pub async fn wait_for<T>(mut self, work: impl Future<Output = T>) -> Result<(Self, T), SpoolError> {
         let mut work = pin!(work);
         while self.encoder.is_some() {
-            let budget = detect_budget(self.max_memory_bytes);
-            let action = self.decide(budget, used_bytes(budget));
+            if self.budget_detected_at.elapsed() >= CHECK_INTERVAL {
+                self.budget = detect_budget(self.max_memory_bytes);
+                self.budget_detected_at = Instant::now();
+            }
+            let action = self.decide(self.budget, used_bytes(self.budget));
             match action {
                 Action::Hold => {
                     if let Ok(output) = timeout(CHECK_INTERVAL, &mut work).await {

@@ -1,4 +1,4 @@
-//! File system information, for diagnostics only. Not available on a simulated machine.
+//! File system information for diagnostics, and hints. Not available on a simulated machine.
 
 use std::fs;
 use std::path::Path;
@@ -17,6 +17,11 @@ pub struct Usage {
     pub used_bytes: u64,
     /// The total size of the files directly in the directory.
     pub dir_bytes: u64,
+}
+
+/// Asks the kernel to begin writing a file's dirty pages, so that its sync does not block the disk for long.
+pub fn start_writeback(file: &fs::File) {
+    crate::platform::start_writeback(file);
 }
 
 /// Measures a directory and its file system; `None` if either cannot be read.

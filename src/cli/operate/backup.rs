@@ -91,6 +91,8 @@ pub(crate) fn backup(args: &BackupArgs) -> Result<(), Failure> {
         let why = "this command writes a file: for a URL, see `serve --backup-url` and `lograft backups`";
         return Err(Failure::new(Code::BadArguments, why));
     }
+    // A backup often runs on the machine of a node, whose requests come first.
+    lograft_os::process::lower_thread_priority();
     let etcd_format = args.format == BackupFormat::Etcd;
     let keys = args.keys.load()?;
     // Create the output file first, so that the node does not write a snapshot in vain if this fails.

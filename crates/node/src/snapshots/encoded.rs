@@ -28,11 +28,16 @@ impl fmt::Debug for Encoded {
 }
 
 impl Encoded {
-    /// Encodes a store as a snapshot. This encodes it once in advance, to get the size.
+    /// Encodes a store as a snapshot. This encodes it once in advance, to get the size, and meanwhile calls
+    /// `progress` with the size of each chunk. That may block to set the pace.
     ///
     /// # Errors
     /// Fails if the header cannot be encoded.
-    pub fn snapshot(header: &SnapshotHeader, store: &Store) -> Result<Self, SnapshotError> {
+    pub fn snapshot(
+        header: &SnapshotHeader,
+        store: &Store,
+        mut progress: impl FnMut(u64),
+    ) -> Result<Self, SnapshotError> {
         let chunks = || {
             let mut stream = SnapshotStream::new(header.clone(), snapshot_lines(store.lines()));
             let mut is_done = false;
@@ -47,7 +52,12 @@ impl Encoded {
                 (!bytes.is_empty()).then_some(Ok(bytes))
             })
         };
-        let size_bytes = chunks().map(|chunk| chunk.map(|bytes| bytes.len() as u64)).sum::<Result<_, _>>()?;
+        let mut size_bytes = 0;
+        for chunk in chunks() {
+            let bytes = chunk?.len() as u64;
+            size_bytes += bytes;
+            progress(bytes);
+        }
         Ok(Self { size_bytes, chunks: Box::new(chunks()) })
     }
 }

@@ -46,6 +46,12 @@ pub(crate) fn drop_cache(file: &File) -> io::Result<()> {
     Ok(fadvise(file, 0, None, Advice::DontNeed)?)
 }
 
+#[expect(unsafe_code, reason = "the call has no safe wrapper")]
+pub(crate) fn start_writeback(file: &File) {
+    // SAFETY: the call takes only integers, and the descriptor is open. A later sync reports any failed write.
+    unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE) };
+}
+
 pub(crate) fn read_ahead(file: &File) {
     let _ = fadvise(file, 0, None, Advice::WillNeed);
 }

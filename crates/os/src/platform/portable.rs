@@ -40,6 +40,8 @@ pub(crate) fn read_ahead(_: &File) {}
 
 pub(crate) fn disable_read_ahead(_: &File) {}
 
+pub(crate) fn start_writeback(_: &File) {}
+
 pub(crate) fn prefetch(_: &File, _: u64, _: u64) {}
 
 pub(crate) fn populate(_: &MmapMut, _: Range<usize>) -> io::Result<()> {

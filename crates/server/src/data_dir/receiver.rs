@@ -196,7 +196,9 @@ impl IncomingBackup {
             }
         }
         let writer = self.writer.as_mut().expect("the backup should not be finished");
-        writer.write_all(bytes).map_err(io_error("write", &self.temporary))
+        writer.write_all(bytes).map_err(io_error("write", &self.temporary))?;
+        lograft_os::file_system::start_writeback(&self.file);
+        Ok(())
     }
 
     /// Reads the whole file back from the disk, verifies it, and durably renames it to its final name.

@@ -369,7 +369,7 @@ impl Recovery {
             keys: self.store.len() as u64,
             outline: Default::default(),
         };
-        Encoded::snapshot(&header, &self.store)
+        Encoded::snapshot(&header, &self.store, |_| {})
     }
 
     /// Describes what the new cluster would hold, and what it might lack.

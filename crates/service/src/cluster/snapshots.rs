@@ -46,6 +46,10 @@ const QUEUED_CHUNKS: usize = 2;
 /// The rate limit of a backup beside writes.
 const BYTES_PER_SECOND: u64 = 96 << 20;
 
+/// The rate limit of the pass that measures a backup before its first chunk. It applies for one second only,
+/// because the pass cannot be cancelled, and counts towards the client's timeout.
+const MEASURED_BYTES_PER_SECOND: u64 = 2 * BYTES_PER_SECOND;
+
 /// The options of a backup request.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct BackupOptions {
@@ -166,10 +170,18 @@ impl Service {
         let is_intact = self.check_in_background(exported.1.clone(), Arc::clone(permit));
         let dir = self.0.files.dir().to_owned();
         let max_memory_bytes = self.limits().max_memory_bytes;
+        let mut pacer = self.pacer(MEASURED_BYTES_PER_SECOND);
+        let mut measured_bytes = 0;
+        let pace = move |bytes| {
+            measured_bytes += bytes;
+            if measured_bytes <= MEASURED_BYTES_PER_SECOND {
+                pacer(bytes);
+            }
+        };
         let contents = blocking_with(permit, move || {
             let (header, store) = *exported;
-            let encoded =
-                encoder.map_or_else(|| Encoded::snapshot(&header, &store), |encode| Ok(encode(&store)))?;
+            let encoded = encoder
+                .map_or_else(|| Encoded::snapshot(&header, &store, pace), |encode| Ok(encode(&store)))?;
             let spool = Spool::new(encoded.chunks, encoded.size_bytes, dir, max_memory_bytes, old_states);
             Ok(Contents {
                 index: header.last.index,
@@ -190,11 +202,13 @@ impl Service {
         permit: Arc<OwnedSemaphorePermit>,
     ) -> oneshot::Receiver<bool> {
         let old_states = self.handle().admission().old_states.clone();
+        let mut pace = self.pacer(BYTES_PER_SECOND);
         let (done, is_intact) = oneshot::channel();
         threads::spawn_in_background("lograft-backup", move || {
             let held = (permit, old_states.pin());
             let mut has_given_up = false;
-            let is_intact = rehash(store, &mut |_| {
+            let is_intact = rehash(store, &mut |bytes| {
+                pace(bytes);
                 has_given_up = done.is_closed();
                 if has_given_up { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             });
@@ -206,6 +220,23 @@ impl Service {
             }
         });
         is_intact
+    }
+
+    /// Returns a function that blocks after a number of bytes, to limit a thread's rate beside writes. It does not
+    /// while memory is short, because the node may then be waiting for that thread.
+    fn pacer(&self, bytes_per_second: u64) -> impl FnMut(u64) + Send + use<> {
+        let mut pace = Pace::new(bytes_per_second).beside_writes(Some(Arc::clone(self.handle().feed())));
+        let shortage = self.handle().admission().memory_shortage();
+        let old_states = self.handle().admission().old_states.clone();
+        move |bytes| {
+            if *shortage.borrow() || old_states.must_release() {
+                return;
+            }
+            let pause = pace.pause_after(bytes);
+            if !pause.is_zero() {
+                threads::sleep(pause);
+            }
+        }
     }
 
     /// Waits for the check of a backup's state.
