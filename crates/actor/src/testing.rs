@@ -47,6 +47,8 @@ struct State {
     leaderless: bool,
     write_blockers: Vec<WriteBlocker>,
     members: Vec<MemberStatus>,
+    lineage: u64,
+    applied_index: LogIndex,
     file: Option<SnapshotInfo>,
     exported: Option<Box<(SnapshotHeader, Store)>>,
 }
@@ -159,7 +161,17 @@ impl Script {
 
     /// Sets the state that backups get.
     pub fn exports(&self, store: Store) {
-        self.state.lock().unwrap().exported = Some(Box::new((file::snapshot_header(&store), store)));
+        let mut state = self.state.lock().unwrap();
+        let mut header = file::snapshot_header(&store);
+        header.configuration.lineage = state.lineage;
+        state.exported = Some(Box::new((header, store)));
+    }
+
+    /// Makes the node one that has applied its whole log, and has this lineage. Call it before [`Self::exports`].
+    pub fn settle(&self, lineage: u64) {
+        let mut state = self.state.lock().unwrap();
+        state.lineage = lineage;
+        state.applied_index = LogIndex::new(9);
     }
 
     /// The requests so far and their timeouts in milliseconds, in order.
@@ -255,7 +267,7 @@ impl State {
                 ResponseBody::HandedOver { leader, term: Term::new(4) }
             }
             ClientRequest::ChangeMembers(_) | ClientRequest::Members | ClientRequest::NewestMembers => {
-                ResponseBody::Members(membership())
+                ResponseBody::Members(Membership { lineage: self.lineage, ..membership() })
             }
             ClientRequest::Export => {
                 ResponseBody::Exported(self.exported.clone().ok_or(RequestError::NothingApplied)?)
@@ -273,8 +285,8 @@ impl State {
             first_index: LogIndex::new(1),
             last_index: LogIndex::new(9),
             persisted_index: LogIndex::new(9),
-            commit_index: LogIndex::new(8),
-            applied_index: LogIndex::new(8),
+            commit_index: self.applied_index,
+            applied_index: self.applied_index,
             state_hash: 0xbeef,
             keys: self.store.len() as u64,
             data_bytes: self.store.usage(&lograft_kv::KeyRange::default()).bytes,
@@ -352,6 +364,8 @@ pub fn node(limits: Limits) -> (NodeHandle, Script) {
         leaderless: false,
         write_blockers: Vec::new(),
         members: Vec::new(),
+        lineage: 0,
+        applied_index: LogIndex::new(8),
         file: None,
         exported: None,
     };

@@ -1,6 +1,7 @@
 //! Replay and expiry, on series that are built by hand. Entry N sets a key at revision N + 1 and at N seconds.
 
 mod encryption;
+mod idle;
 mod refusals;
 
 use std::fs::File;

@@ -234,6 +234,15 @@ pub fn simulated() -> Option<Rc<dyn Network>> {
 mod tests {
     use super::*;
 
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn a_tcp_connection_limits_its_unsent_bytes() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        stream.limit_unsent(12_345);
+        assert_eq!(socket2::SockRef::from(&stream).tcp_notsent_lowat().unwrap(), 12_345);
+    }
+
     #[tokio::test]
     async fn a_dual_stack_listener_accepts_both_families() {
         let listener = Listener::bind_dual_stack(0).await.unwrap();

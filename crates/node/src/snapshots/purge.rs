@@ -148,6 +148,17 @@ mod tests {
     }
 
     #[test]
+    fn a_continuous_backup_gets_more_time_to_read_the_old_entries() {
+        let with_backup = |now_ms| PurgeFacts { has_backup: true, ..facts(7, now_ms) };
+        let mut purger = Purger::new(&[], &report(1));
+        assert_eq!(purger.next_step(&with_backup(0)), PurgeStep::Seal);
+
+        purger.reported(&report(7));
+        assert_eq!(purger.next_step(&with_backup(44_000)), PurgeStep::Wait);
+        assert_eq!(purger.next_step(&with_backup(45_000)), PurgeStep::Discard(LogIndex::new(6)));
+    }
+
+    #[test]
     fn a_restarted_node_purges_again_only_if_an_old_segment_is_left() {
         for (first_index, expected) in [(5, PurgeStep::Seal), (6, PurgeStep::Wait)] {
             let mut purger = Purger::new(&[], &report(first_index));
