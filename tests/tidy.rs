@@ -168,8 +168,9 @@ fn the_peer_transport_does_not_import_the_client_api() {
 #[test]
 fn the_security_policy_counts_the_files_with_unsafe_code() {
     let texts = texts();
-    let is_unsafe =
-        |text: &str| ["unsafe {", "unsafe fn ", "unsafe impl "].iter().any(|code| text.contains(code));
+    let is_unsafe = |text: &str| {
+        ["unsafe {", "unsafe fn ", "unsafe impl ", "#[unsafe("].iter().any(|code| text.contains(code))
+    };
     let is_shipped =
         |name: &str| ["./crates/", "./src/", "./clients/"].iter().any(|dir| name.starts_with(dir));
     let files =
