@@ -84,6 +84,15 @@ fn the_tests_reuse_the_build_of_the_program() {
         rebuilt.is_empty(),
         "the tests add features to these: add them to testing/cargo-features: {rebuilt:#?}"
     );
+
+    // Cargo compiles a dependency of a build script again once a target uses it too, and then all that depends on it.
+    let with_build_scripts = tree(&["--format", "{p} {f}", "--edges", "normal,build"]);
+    let rebuilt: Vec<_> =
+        with_build_scripts.difference(&program).filter(|line| tests.contains(*line)).collect();
+    assert!(
+        rebuilt.is_empty(),
+        "only build scripts and tests use these: add them to testing/cargo-features: {rebuilt:#?}"
+    );
 }
 
 #[test]
