@@ -97,7 +97,7 @@ pub fn recover(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violat
     survivors.truncate(chance.pick(&[2, 3]));
 
     let dirs: Vec<_> = survivors.iter().map(|node| cluster.data_dir(*node)).collect();
-    let node = match recover_from(cluster, dirs, chance) {
+    let node = match recover_from(cluster, &dirs, chance) {
         Err(Violation(why)) if has_wrong_value && survivors.len() == 2 && why.contains("different data") => {
             return Ok(1);
         }
@@ -116,14 +116,9 @@ pub fn recover(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violat
 }
 
 /// Runs `lograft recover`, and after a power cut does what the guide says. Returns the recovered node.
-fn recover_from(
-    cluster: &mut Cluster,
-    mut dirs: Vec<PathBuf>,
-    chance: &mut Chance,
-) -> Result<usize, Violation> {
-    let mut target: Option<PathBuf> = None;
+fn recover_from(cluster: &mut Cluster, dirs: &[PathBuf], chance: &mut Chance) -> Result<usize, Violation> {
     loop {
-        let recovery = Recovery::plan(&dirs, Budget::default())
+        let recovery = Recovery::plan(dirs, Budget::default())
             .map_err(|error| Violation(format!("cannot recover: {error}")))?;
         let meta = recovery.meta.clone();
         let node = cluster.nodes.iter().position(|node| node.name == meta.name).expect("the name is kept");
@@ -131,24 +126,20 @@ fn recover_from(
         if chance.percent(70) && cluster.faults.strikes(Fault::PowerCut, &meta.name) {
             cluster.cut_power_after(node, changes);
         }
-        let written = recovery.write(target.as_deref(), |_, _| ());
+        let written = recovery.write(None, |_, _| ());
         drop(recovery);
         cluster.kill(node, false);
 
-        let dir = cluster.data_dir(node);
-        let directory = Directory::open_for_inspection(&dir).ok();
-        let cluster_id = directory.as_ref().and_then(Directory::meta).map(|meta| meta.cluster_id);
         let Err(error) = written else { return Ok(node) };
         require!(error.to_string().contains(DISK_STOPPED), "the recovery failed: {error}");
-        if cluster_id == Some(meta.cluster_id) {
-            return Ok(node);
-        }
-        if cluster_id.is_none() && target.is_none() {
-            require!(Directory::open(&dir).is_err(), "a node can start in the middle of a recovery");
-            let chosen = dirs.iter().position(|given| *given == dir).expect("a given directory is chosen");
-            dirs[chosen] = dir.join(format!("before-recovery-{}", meta.cluster_id));
-            cluster.nodes[node].data_dir = dir.with_file_name("recovered");
-            target = Some(cluster.data_dir(node));
+        match Directory::open_for_inspection(&cluster.data_dir(node)) {
+            Ok(directory) if directory.meta().map(|meta| meta.cluster_id) != Some(meta.cluster_id) => {}
+            Ok(_) => return Ok(node),
+            Err(error) => {
+                let advice = error.to_string();
+                require!(advice.contains("start the node once"), "a power cut broke the directory: {advice}");
+                return Ok(node);
+            }
         }
     }
 }
