@@ -84,15 +84,17 @@ fn the_tests_reuse_the_build_of_the_program() {
         rebuilt.is_empty(),
         "the tests add features to these: add them to testing/cargo-features: {rebuilt:#?}"
     );
+}
 
-    // Cargo compiles a dependency of a build script again once a target uses it too, and then all that depends on it.
-    let with_build_scripts = tree(&["--format", "{p} {f}", "--edges", "normal,build"]);
-    let rebuilt: Vec<_> =
-        with_build_scripts.difference(&program).filter(|line| tests.contains(*line)).collect();
-    assert!(
-        rebuilt.is_empty(),
-        "only build scripts and tests use these: add them to testing/cargo-features: {rebuilt:#?}"
-    );
+/// Cargo compiles such a crate again with the LTO setting of the tests, and then everything that depends on it.
+/// Naming it in testing/cargo-features does not prevent that, so the tests need another crate.
+#[test]
+fn the_tests_use_no_crate_that_the_program_needs_only_to_build() {
+    let linked = tree(&["--edges", "normal,no-proc-macro"]);
+    let compiled = tree(&["--edges", "normal,build"]);
+    let tests = tree(&["--edges", "normal,dev,no-proc-macro", "--workspace"]);
+    let rebuilt: Vec<_> = compiled.difference(&linked).filter(|line| tests.contains(*line)).collect();
+    assert!(rebuilt.is_empty(), "the tests would rebuild the program because of these: {rebuilt:#?}");
 }
 
 #[test]

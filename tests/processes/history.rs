@@ -25,7 +25,7 @@ fn client(nodes: &[Node]) -> RawClient {
 
 /// Runs a command line, as a shell would split it. Returns the exit code, stdout and stderr.
 fn run_line(line: &str) -> (i32, String, String) {
-    let words = shlex::split(line).expect("a command line");
+    let words = shell_words::split(line).expect("a command line");
     let words: Vec<_> = words.iter().map(String::as_str).collect();
     block_in_place(|| run(&[&["--command-timeout=60s"], &words[..]].concat()))
 }

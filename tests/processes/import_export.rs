@@ -62,7 +62,7 @@ impl Store {
     /// Starts a command line with `input` as its stdin.
     fn spawn_exactly(&self, line: &str, input: impl AsRef<[u8]>) -> Child {
         let mut child = Command::new(program())
-            .args(shlex::split(line).expect("a command line"))
+            .args(shell_words::split(line).expect("a command line"))
             .env("LOGRAFT_ENDPOINTS", self.cluster.nodes[0].endpoint())
             .current_dir(self.dir.path())
             .stdin(Stdio::piped())
