@@ -145,6 +145,9 @@ impl IntoFuture for Register {
 /// A key that is attached to another lease belongs to another process. A new registration takes it over in one write,
 /// when it is first listed. The other one then logs a warning, and stands by until the key is free. A registration also
 /// takes its key back from the older one that a restore has brought back.
+///
+/// The workers of one instance can register the same key and value. If another instance takes the key over from them, a
+/// worker whose check has not passed yet also stands by.
 #[derive(Debug)]
 #[must_use = "dropping a registration deletes its key"]
 pub struct Registration {

@@ -1,7 +1,8 @@
 //! Decides whether a registration writes its key, or leaves it to a rival.
 //!
 //! A new registration takes the key over. Two that could each displace the other would do so forever, so the one that
-//! was listed first stands by.
+//! was listed first stands by. The workers of an instance share its key and value, but pass their first checks at
+//! different times. A late one also stands by if its instance has been replaced meanwhile.
 
 /// What a registration remembers about its key.
 #[derive(Clone, Copy, Debug)]
@@ -10,10 +11,19 @@ pub(super) struct Claim {
     written: u64,
     /// The id of the cluster in which `written` was last confirmed.
     cluster_id: u64,
-    /// Whether the key has never been this registration's.
+    /// Whether the registration has neither had the key nor stood by.
     is_new: bool,
+    /// The last holder that a new registration has seen with its own value.
+    sibling: Option<Sibling>,
     /// The lease that was given up after the last failed check. Its revocation may still be under way.
     former_lease: Option<u64>,
+}
+
+/// Another process of the same instance, which has listed it.
+#[derive(Clone, Copy, Debug)]
+struct Sibling {
+    lease: u64,
+    create_revision: u64,
 }
 
 /// The key as it was just read.
@@ -22,6 +32,7 @@ pub(super) struct Facts {
     pub(super) cluster_id: u64,
     /// 0 if the key does not exist.
     pub(super) mod_revision: u64,
+    pub(super) create_revision: u64,
     pub(super) attached_to: Option<u64>,
     /// Whether the key has the wanted value.
     pub(super) has_value: bool,
@@ -48,7 +59,8 @@ pub(super) enum Overwritten {
 }
 
 impl Claim {
-    pub(super) const NEW: Self = Self { written: 0, cluster_id: 0, is_new: true, former_lease: None };
+    pub(super) const NEW: Self =
+        Self { written: 0, cluster_id: 0, is_new: true, sibling: None, former_lease: None };
 
     pub(super) fn decide(&self, facts: Facts) -> Decision {
         if facts.attached_to == Some(facts.lease) && facts.has_value {
@@ -63,12 +75,32 @@ impl Claim {
         let is_restored =
             self.written > 0 && (facts.cluster_id != self.cluster_id || facts.mod_revision < self.written);
         match other_lease {
-            Some(other) if self.is_new => Decision::Write(Overwritten::Predecessor(other)),
+            Some(other) if self.is_new && !self.is_replaced(facts) => {
+                Decision::Write(Overwritten::Predecessor(other))
+            }
             Some(rival) if !is_restored => Decision::StandBy { rival },
             _ if facts.mod_revision == self.written => Decision::Write(Overwritten::Expected),
             _ if facts.mod_revision == 0 => Decision::Write(Overwritten::Deletion),
             _ => Decision::Write(Overwritten::ForeignValue),
         }
+    }
+
+    /// Whether another instance has taken the key over from a sibling. One that has found the key free may be older.
+    fn is_replaced(&self, facts: Facts) -> bool {
+        self.sibling.is_some_and(|sibling| {
+            facts.create_revision == sibling.create_revision
+                && facts.attached_to != Some(sibling.lease)
+                && !facts.has_value
+        })
+    }
+
+    pub(super) const fn is_new(&self) -> bool {
+        self.is_new
+    }
+
+    /// Records that the key has this registration's value under another lease.
+    pub(super) const fn note_sibling(&mut self, lease: u64, create_revision: u64) {
+        self.sibling = Some(Sibling { lease, create_revision });
     }
 
     /// Records that the key is this registration's, as written at this revision.
@@ -78,6 +110,7 @@ impl Claim {
 
     pub(super) const fn stand_by(&mut self) {
         self.written = 0;
+        self.is_new = false;
         self.former_lease = None;
     }
 
@@ -94,10 +127,17 @@ mod tests {
     use super::Overwritten::{Deletion, Expected, ForeignValue, Predecessor};
     use super::*;
 
-    const OWN: Facts =
-        Facts { cluster_id: 1, mod_revision: 10, attached_to: Some(7), has_value: true, lease: 7 };
+    const OWN: Facts = Facts {
+        cluster_id: 1,
+        mod_revision: 10,
+        create_revision: 5,
+        attached_to: Some(7),
+        has_value: true,
+        lease: 7,
+    };
     const RIVAL: Facts = Facts { mod_revision: 11, attached_to: Some(8), ..OWN };
-    const ABSENT: Facts = Facts { mod_revision: 0, attached_to: None, has_value: false, ..OWN };
+    const ABSENT: Facts =
+        Facts { mod_revision: 0, create_revision: 0, attached_to: None, has_value: false, ..OWN };
 
     fn listed() -> Claim {
         let mut claim = Claim::NEW;
@@ -109,6 +149,26 @@ mod tests {
     fn a_new_registration_displaces_any_other() {
         assert_eq!(Claim::NEW.decide(ABSENT), Write(Expected));
         assert_eq!(Claim::NEW.decide(RIVAL), Write(Predecessor(8)));
+    }
+
+    #[test]
+    fn a_new_registration_stands_by_only_if_another_instance_has_displaced_its_sibling() {
+        let successor = Facts { attached_to: Some(9), has_value: false, ..RIVAL };
+        let recreated = Facts { create_revision: 11, ..successor };
+        let mut claim = Claim::NEW;
+        claim.note_sibling(8, RIVAL.create_revision);
+        for (facts, expected) in [
+            (successor, StandBy { rival: 9 }),
+            (RIVAL, Write(Predecessor(8))),
+            (Facts { has_value: false, ..RIVAL }, Write(Predecessor(8))),
+            (Facts { has_value: true, ..successor }, Write(Predecessor(9))),
+            (recreated, Write(Predecessor(9))),
+        ] {
+            assert_eq!(claim.decide(facts), expected, "{facts:?}");
+        }
+
+        claim.stand_by();
+        assert_eq!(claim.decide(recreated), StandBy { rival: 9 });
     }
 
     #[test]

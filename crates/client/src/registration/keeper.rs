@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use super::claim::{Claim, Decision, Facts, Overwritten};
 use super::{Found, State, Wanted, registered_revision};
 use crate::check::{Check, Health};
+use crate::entry::revision_of;
 use crate::lifetime::Task;
 use crate::raw::Received;
 use crate::retry::{Retry, wall_clock};
@@ -128,7 +129,7 @@ impl Keeper {
         let mut health = self.health.clone();
         loop {
             let Err(why) = health.borrow_and_update().clone() else { return };
-            let version = wanted.borrow_and_update().version;
+            let Wanted { version, value } = wanted.borrow_and_update().clone();
             state.send_modify(|state| {
                 state.refusal.take_if(|_| state.version != version);
                 state.version = version;
@@ -140,6 +141,30 @@ impl Keeper {
                     self.retry.warn(&format!("not listed yet: {}", unhealthy(why)));
                 },
                 Ok(()) = wanted.changed() => {}
+                never = self.look_for_siblings(&value), if self.claim.is_new() => match never {},
+            }
+        }
+    }
+
+    /// Notes each process that lists this value, forever. The first attempt to list the key reports any error.
+    async fn look_for_siblings(&mut self, value: &Bytes) -> Infallible {
+        loop {
+            let get = v1::GetRequest { key_bytes: self.key.clone(), ..Default::default() };
+            if let Ok(response) = self.client.raw.get(get).await {
+                self.note_siblings(response.kv.into_iter(), value);
+                let mut watch = self.client.raw.watch_key_after(&self.key, revision_of(response.header));
+                while let Ok(Received::Response(response)) = watch.receive().await {
+                    self.note_siblings(response.events.into_iter().filter_map(|event| event.kv), value);
+                }
+            }
+            self.retry.pause().await;
+        }
+    }
+
+    fn note_siblings(&mut self, versions: impl Iterator<Item = v1::KeyValue>, value: &Bytes) {
+        for entry in versions.map(Entry::from).filter(|entry| entry.value() == value) {
+            if let Some(lease) = entry.lease() {
+                self.claim.note_sibling(lease, entry.create_revision());
             }
         }
     }
@@ -233,6 +258,7 @@ impl Keeper {
             let v1::Header { revision, cluster_id, .. } = response.header.unwrap_or_default();
             let entry = response.kv.map(Entry::from);
             let mod_revision = entry.as_ref().map_or(0, Entry::revision);
+            let create_revision = entry.as_ref().map_or(0, Entry::create_revision);
             let attached_to = entry.as_ref().and_then(Entry::lease);
 
             // A key that has left the lease may have expired with it.
@@ -240,18 +266,18 @@ impl Keeper {
             let lease = self.valid_lease(is_attached).await?;
             let has_value = entry.is_some_and(|entry| entry.value() == value);
 
-            let overwritten =
-                match self.claim.decide(Facts { cluster_id, mod_revision, attached_to, has_value, lease }) {
-                    Decision::StandBy { rival } => {
-                        self.claim.stand_by();
-                        return Ok(Found { revision, rival: Some(rival) });
-                    }
-                    Decision::Keep => {
-                        self.claim.confirm(mod_revision, cluster_id);
-                        return Ok(Found { revision, rival: None });
-                    }
-                    Decision::Write(overwritten) => overwritten,
-                };
+            let facts = Facts { cluster_id, mod_revision, create_revision, attached_to, has_value, lease };
+            let overwritten = match self.claim.decide(facts) {
+                Decision::StandBy { rival } => {
+                    self.claim.stand_by();
+                    return Ok(Found { revision, rival: Some(rival) });
+                }
+                Decision::Keep => {
+                    self.claim.confirm(mod_revision, cluster_id);
+                    return Ok(Found { revision, rival: None });
+                }
+                Decision::Write(overwritten) => overwritten,
+            };
 
             let revision =
                 match self.client.set(&self.key, value).lease(lease).if_revision(mod_revision).await {

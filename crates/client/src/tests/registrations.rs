@@ -62,6 +62,47 @@ async fn a_displaced_registration_stands_by_and_takes_the_free_key_back_at_once(
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_late_worker_of_a_replaced_instance_leaves_the_key_to_the_successor() {
+    let (_port, client, _) = node().await;
+    let worker = || client.register("k", "old").ttl(HOUR);
+    let (check, passes) = switched_check();
+    let before_its_sibling = worker().check(check.clone()).await.unwrap();
+    sleep(MOMENT).await;
+    let sibling = worker().await.unwrap();
+    let after_its_sibling = worker().check(check).await.unwrap();
+    sleep(MOMENT).await;
+
+    let successor = client.register("k", "new").ttl(HOUR).await.unwrap();
+    let taken = client.get("k").await.unwrap();
+    passes.send_replace(true);
+    sleep(2 * SECOND).await;
+    assert_eq!(client.get("k").await.unwrap(), taken);
+
+    sibling.close().await.unwrap();
+    before_its_sibling.close().await.unwrap();
+    assert_eq!(client.get("k").await.unwrap(), taken);
+    successor.close().await.unwrap();
+    at_once(after_its_sibling.registered()).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restarted_instance_takes_its_key_from_one_that_has_only_filled_the_gap() {
+    let (_port, client, _) = node().await;
+    let previous = client.register("k", "previous").ttl(HOUR).await.unwrap();
+    let crashed = client.register("k", "current").ttl(HOUR).await.unwrap();
+    let (check, passes) = switched_check();
+    let restarted = client.register("k", "current").ttl(HOUR).check(check).await.unwrap();
+    sleep(MOMENT).await;
+    crashed.close().await.unwrap();
+    at_once(previous.registered()).await.unwrap();
+
+    passes.send_replace(true);
+    sleep(2 * SECOND).await;
+    assert!(restarted.stale().is_none());
+    assert_eq!(text(&client, "k").await.unwrap(), "current");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_drain_deletes_the_key_and_then_waits_unless_it_was_never_listed() {
     let (_port, client, _) = node().await;
     let listed = client.register("k", "").ttl(HOUR).await.unwrap();
