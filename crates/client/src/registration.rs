@@ -2,6 +2,7 @@
 
 mod claim;
 mod keeper;
+mod sibling;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -146,8 +147,8 @@ impl IntoFuture for Register {
 /// when it is first listed. The other one then logs a warning, and stands by until the key is free. A registration also
 /// takes its key back from the older one that a restore has brought back.
 ///
-/// The workers of one instance can register the same key and value. If another instance takes the key over from them, a
-/// worker whose check has not passed yet also stands by.
+/// The workers of one instance can register the same key and value. A worker that sees another instance take the
+/// key over from them before its own first check passes does not take the key back, but stands by as well.
 #[derive(Debug)]
 #[must_use = "dropping a registration deletes its key"]
 pub struct Registration {

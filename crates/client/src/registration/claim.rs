@@ -1,8 +1,9 @@
 //! Decides whether a registration writes its key, or leaves it to a rival.
 //!
 //! A new registration takes the key over. Two that could each displace the other would do so forever, so the one that
-//! was listed first stands by. The workers of an instance share its key and value, but pass their first checks at
-//! different times. A late one also stands by if its instance has been replaced meanwhile.
+//! was listed first stands by. So does a late worker of an instance that has been replaced meanwhile.
+
+use super::sibling::Sibling;
 
 /// What a registration remembers about its key.
 #[derive(Clone, Copy, Debug)]
@@ -17,13 +18,6 @@ pub(super) struct Claim {
     sibling: Option<Sibling>,
     /// The lease that was given up after the last failed check. Its revocation may still be under way.
     former_lease: Option<u64>,
-}
-
-/// Another process of the same instance, which has listed it.
-#[derive(Clone, Copy, Debug)]
-struct Sibling {
-    lease: u64,
-    create_revision: u64,
 }
 
 /// The key as it was just read.
@@ -88,19 +82,15 @@ impl Claim {
     /// Whether another instance has taken the key over from a sibling. One that has found the key free may be older.
     fn is_replaced(&self, facts: Facts) -> bool {
         self.sibling.is_some_and(|sibling| {
-            facts.create_revision == sibling.create_revision
-                && facts.attached_to != Some(sibling.lease)
-                && !facts.has_value
+            let follows_without_gap = facts.cluster_id == sibling.cluster_id
+                && facts.create_revision == sibling.create_revision
+                && facts.mod_revision > sibling.mod_revision;
+            follows_without_gap && facts.attached_to != Some(sibling.lease) && !facts.has_value
         })
     }
 
-    pub(super) const fn is_new(&self) -> bool {
-        self.is_new
-    }
-
-    /// Records that the key has this registration's value under another lease.
-    pub(super) const fn note_sibling(&mut self, lease: u64, create_revision: u64) {
-        self.sibling = Some(Sibling { lease, create_revision });
+    pub(super) const fn set_sibling(&mut self, sibling: Option<Sibling>) {
+        self.sibling = sibling;
     }
 
     /// Records that the key is this registration's, as written at this revision.
@@ -156,13 +146,15 @@ mod tests {
         let successor = Facts { attached_to: Some(9), has_value: false, ..RIVAL };
         let recreated = Facts { create_revision: 11, ..successor };
         let mut claim = Claim::NEW;
-        claim.note_sibling(8, RIVAL.create_revision);
+        claim.set_sibling(Some(Sibling { cluster_id: 1, create_revision: 5, mod_revision: 10, lease: 8 }));
         for (facts, expected) in [
             (successor, StandBy { rival: 9 }),
             (RIVAL, Write(Predecessor(8))),
             (Facts { has_value: false, ..RIVAL }, Write(Predecessor(8))),
             (Facts { has_value: true, ..successor }, Write(Predecessor(9))),
             (recreated, Write(Predecessor(9))),
+            (Facts { mod_revision: 9, ..successor }, Write(Predecessor(9))),
+            (Facts { cluster_id: 2, ..successor }, Write(Predecessor(9))),
         ] {
             assert_eq!(claim.decide(facts), expected, "{facts:?}");
         }

@@ -11,9 +11,8 @@ use bytes::Bytes;
 use tokio::sync::watch;
 
 use super::claim::{Claim, Decision, Facts, Overwritten};
-use super::{Found, State, Wanted, registered_revision};
+use super::{Found, State, Wanted, registered_revision, sibling};
 use crate::check::{Check, Health};
-use crate::entry::revision_of;
 use crate::lifetime::Task;
 use crate::raw::Received;
 use crate::retry::{Retry, wall_clock};
@@ -91,6 +90,9 @@ impl Keeper {
     pub(super) async fn run(&mut self, mut wanted: watch::Receiver<Wanted>, state: watch::Sender<State>) {
         let mut health = self.health.clone();
         let has_check = self.checking.is_some();
+        if has_check {
+            self.warm_up(&mut wanted, &state).await;
+        }
         loop {
             if has_check {
                 self.stay_unlisted(&mut wanted, &state).await;
@@ -124,12 +126,23 @@ impl Keeper {
         });
     }
 
+    /// Notes whether another worker lists the instance before the first passed check. A restore ends this early.
+    async fn warm_up(&mut self, wanted: &mut watch::Receiver<Wanted>, state: &watch::Sender<State>) {
+        let (client, key, value) = (self.client.raw.clone(), self.key.clone(), self.value.clone());
+        let mut latest = None;
+        tokio::select! {
+            () = self.stay_unlisted(wanted, state) => {}
+            () = sibling::track(&client, &key, &value, &mut latest) => {}
+        }
+        self.claim.set_sibling(latest);
+    }
+
     /// Waits until the check passes. An update meanwhile only changes the value that will be stored.
     async fn stay_unlisted(&mut self, wanted: &mut watch::Receiver<Wanted>, state: &watch::Sender<State>) {
         let mut health = self.health.clone();
         loop {
             let Err(why) = health.borrow_and_update().clone() else { return };
-            let Wanted { version, value } = wanted.borrow_and_update().clone();
+            let version = wanted.borrow_and_update().version;
             state.send_modify(|state| {
                 state.refusal.take_if(|_| state.version != version);
                 state.version = version;
@@ -141,30 +154,6 @@ impl Keeper {
                     self.retry.warn(&format!("not listed yet: {}", unhealthy(why)));
                 },
                 Ok(()) = wanted.changed() => {}
-                never = self.look_for_siblings(&value), if self.claim.is_new() => match never {},
-            }
-        }
-    }
-
-    /// Notes each process that lists this value, forever. The first attempt to list the key reports any error.
-    async fn look_for_siblings(&mut self, value: &Bytes) -> Infallible {
-        loop {
-            let get = v1::GetRequest { key_bytes: self.key.clone(), ..Default::default() };
-            if let Ok(response) = self.client.raw.get(get).await {
-                self.note_siblings(response.kv.into_iter(), value);
-                let mut watch = self.client.raw.watch_key_after(&self.key, revision_of(response.header));
-                while let Ok(Received::Response(response)) = watch.receive().await {
-                    self.note_siblings(response.events.into_iter().filter_map(|event| event.kv), value);
-                }
-            }
-            self.retry.pause().await;
-        }
-    }
-
-    fn note_siblings(&mut self, versions: impl Iterator<Item = v1::KeyValue>, value: &Bytes) {
-        for entry in versions.map(Entry::from).filter(|entry| entry.value() == value) {
-            if let Some(lease) = entry.lease() {
-                self.claim.note_sibling(lease, entry.create_revision());
             }
         }
     }
