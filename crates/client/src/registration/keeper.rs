@@ -128,7 +128,9 @@ impl Keeper {
 
     /// Notes whether another worker lists the instance before the first passed check. A restore ends this early.
     async fn warm_up(&mut self, wanted: &mut watch::Receiver<Wanted>, state: &watch::Sender<State>) {
-        let (client, key, value) = (self.client.raw.clone(), self.key.clone(), self.value.clone());
+        let client = self.client.raw.clone();
+        let key = self.key.clone();
+        let value = self.value.clone();
         let mut latest = None;
         tokio::select! {
             () = self.stay_unlisted(wanted, state) => {}

@@ -32,8 +32,12 @@ pub(super) async fn track(client: &RawClient, key: &Bytes, value: &Bytes, latest
     let v1::Header { revision, cluster_id, .. } = first.header.unwrap_or_default();
     let as_sibling = |kv: Option<v1::KeyValue>| {
         let entry = kv.map(Entry::from).filter(|entry| entry.value() == value)?;
-        let (create_revision, mod_revision) = (entry.create_revision(), entry.revision());
-        Some(Sibling { cluster_id, create_revision, mod_revision, lease: entry.lease()? })
+        Some(Sibling {
+            cluster_id,
+            create_revision: entry.create_revision(),
+            mod_revision: entry.revision(),
+            lease: entry.lease()?,
+        })
     };
     *latest = as_sibling(first.kv);
 
