@@ -117,14 +117,17 @@ impl Check {
         // An instance that starts is usually not ready at once, so its first failures are no news either.
         let mut failures = 0_u32;
         loop {
-            let next = Instant::now() + self.interval;
+            let begun = Instant::now();
             // A task of its own turns a panic into a failure.
             let probe = Arc::clone(&self.probe);
             let limit = self.timeout;
             let mut task = Task(tokio::spawn(async move { probe(limit).await }));
             let result = match timeout(limit, &mut task.0).await {
-                Ok(result) => result.unwrap_or_else(|_| Err("the check has panicked".to_owned())),
-                Err(_) => Err(format!("no result within {}", format_rounded(limit))),
+                Ok(Ok(Ok(()))) => Ok(()),
+                Ok(Err(_)) => Err("the check has panicked".to_owned()),
+                // A probe may have its own timer for the same limit. The reason must not depend on which fires first.
+                Ok(Ok(Err(why))) if begun.elapsed() < limit => Err(why),
+                Ok(Ok(Err(_))) | Err(_) => Err(format!("no result within {}", format_rounded(limit))),
             };
             drop(task);
 
@@ -132,7 +135,7 @@ impl Check {
             if failures == MAX_FAILURES || result.is_ok() && health.borrow().is_err() {
                 health.send_modify(|health| *health = result);
             }
-            sleep_until(next).await;
+            sleep_until(begun + self.interval).await;
         }
     }
 }

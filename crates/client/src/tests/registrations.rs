@@ -2,8 +2,9 @@
 
 use std::future::ready;
 
+use futures_util::FutureExt;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, advance, sleep, timeout};
 
 use super::{HOUR, MOMENT, SECOND, at_once, node, text};
 use crate::{Check, Error};
@@ -34,6 +35,20 @@ async fn one_passed_check_lists_a_key_and_three_failures_in_a_row_unlist_it() {
         sleep(runs * SECOND).await;
         assert_eq!(text(&client, "k").await.is_some(), is_listed, "after {runs} runs with {result}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_check_that_ends_by_its_own_timer_is_reported_as_too_slow() {
+    let (_port, client, _) = node().await;
+    // It fails in the same step in which its time runs out.
+    let check = Check::function(|| async {
+        advance(SECOND).now_or_never();
+        Err("its own timeout")
+    });
+    let registration = client.register("k", "").ttl(HOUR).check(check.timeout(SECOND)).await.unwrap();
+    sleep(10 * SECOND).await;
+    let why = registration.stale().unwrap().error.to_string();
+    assert!(why.contains("no result within"), "{why}");
 }
 
 #[tokio::test(start_paused = true)]
