@@ -7,8 +7,9 @@
 //! The last bytes are sent only if the clone has matched its state hash. Otherwise the backup ends with an error, and the
 //! node repairs itself. The client must still verify the backup that it received, as the CLI does.
 
+mod check;
+
 use std::fmt;
-use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,21 +18,20 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use lograft_actor::pace::Pace;
 use lograft_admission::spool::{Spool, SpoolError};
 use lograft_kv::Store;
-use lograft_node::{
-    ClientRequest, ClientResponse, Encoded, Event, Header, ResponseBody, SnapshotInfo, rehash,
-};
+use lograft_node::{ClientRequest, ClientResponse, Encoded, Event, Header, ResponseBody, SnapshotInfo};
 use lograft_os::clock::system_time;
 use lograft_os::threads;
 use lograft_runtime::tasks::{blocking, spawn};
 use lograft_storage::snapshot::{BackupStamp, SnapshotError};
 use lograft_types::{LogIndex, Reason, Revision};
-use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::warn;
 
 use crate::access::authorizer::{Freshness, Permission};
 use crate::stream::StreamPermission;
 use crate::{Error, Reply, RequestContext, Service};
+use check::Check;
 
 /// How many backups a node serves concurrently.
 pub const MAX_BACKUPS: usize = 2;
@@ -85,8 +85,7 @@ struct Contents {
     revision: Revision,
     size_bytes: u64,
     spool: Spool,
-    /// Receives whether the state is intact. Dropping it ends the check.
-    is_intact: oneshot::Receiver<bool>,
+    check: Check,
 }
 
 impl Service {
@@ -167,7 +166,9 @@ impl Service {
         };
         let old_states = self.handle().admission().old_states.clone();
         let _pin = old_states.pin();
-        let is_intact = self.check_in_background(exported.1.clone(), Arc::clone(permit));
+        // A clone keeps alive what is overwritten meanwhile, so a node whose memory runs out waits for the check.
+        let held = (Arc::clone(permit), old_states.pin());
+        let check = Check::start(exported.1.clone(), held, self.pacer(BYTES_PER_SECOND));
         let dir = self.0.files.dir().to_owned();
         let max_memory_bytes = self.limits().max_memory_bytes;
         let mut pacer = self.pacer(MEASURED_BYTES_PER_SECOND);
@@ -188,38 +189,10 @@ impl Service {
                 revision: header.revision,
                 size_bytes: encoded.size_bytes,
                 spool,
-                is_intact,
+                check,
             })
         });
         Ok((response, contents.await.map_err(|error: SnapshotError| failed(&error))?))
-    }
-
-    /// Hashes a store again, on a thread of low priority. A clone keeps alive what is overwritten meanwhile, so a
-    /// node whose memory runs out waits for the check.
-    fn check_in_background(
-        &self,
-        store: Store,
-        permit: Arc<OwnedSemaphorePermit>,
-    ) -> oneshot::Receiver<bool> {
-        let old_states = self.handle().admission().old_states.clone();
-        let mut pace = self.pacer(BYTES_PER_SECOND);
-        let (done, is_intact) = oneshot::channel();
-        threads::spawn_in_background("lograft-backup", move || {
-            let held = (permit, old_states.pin());
-            let mut has_given_up = false;
-            let is_intact = rehash(store, &mut |bytes| {
-                pace(bytes);
-                has_given_up = done.is_closed();
-                if has_given_up { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-            });
-            // The client may start its next backup as soon as this one has ended.
-            drop(held);
-            if !has_given_up {
-                // The backup may have been aborted.
-                let _ = done.send(is_intact);
-            }
-        });
-        is_intact
     }
 
     /// Returns a function that blocks after a number of bytes, to limit a thread's rate beside writes. It does not
@@ -240,8 +213,8 @@ impl Service {
     }
 
     /// Waits for the check of a backup's state.
-    async fn confirm_intact(&self, is_intact: &mut oneshot::Receiver<bool>) -> Result<(), Error> {
-        if is_intact.await.map_err(|_| Error::unexpected_response())? {
+    async fn confirm_intact(&self, check: &mut Check) -> Result<(), Error> {
+        if check.is_intact().await? {
             return Ok(());
         }
         self.handle().report_corruption(Event::StateCorrupt).await?;
@@ -259,7 +232,7 @@ impl Service {
         let mut pace = Pace::new(BYTES_PER_SECOND).beside_writes(Some(Arc::clone(self.handle().feed())));
         let mut offset = 0;
         let stall = self.0.tuning.backup_stall;
-        let Contents { size_bytes, mut spool, mut is_intact, .. } = contents;
+        let Contents { size_bytes, mut spool, mut check, .. } = contents;
         while offset < size_bytes {
             let can_send = async { timeout(stall, chunks.reserve()).await };
             let slot;
@@ -288,7 +261,7 @@ impl Service {
             let pause = pace.pause_after(data.len() as u64);
             offset += data.len() as u64;
             if offset == size_bytes {
-                if let Err(error) = self.confirm_intact(&mut is_intact).await {
+                if let Err(error) = self.confirm_intact(&mut check).await {
                     return slot.send(Err(error));
                 }
                 data.extend_from_slice(&stamp);
