@@ -306,15 +306,30 @@ impl<S: Stream<Item = Result<Entry, Error>> + Unpin> Source<'_, S> {
 /// The value of a key with a deadline is nested, so that the importer of 0.6 refuses the line. It ignores unknown fields,
 /// and would make the key permanent.
 fn jsonl_line(entry: &Entry, deadline_ms: Option<u64>) -> String {
-    let field = |name: &str, bytes: &[u8]| match str::from_utf8(bytes) {
-        Ok(text) => format!("\"{name}\":{}", Value::from(text)),
-        Err(_) => format!("\"{name}64\":\"{}\"", STANDARD.encode(bytes)),
-    };
-    let key = field("key", entry.key());
-    let value = field("value", entry.value());
-    match deadline_ms.map(format_time) {
-        Some(at) => format!("{{{key},\"expiring\":{{\"at\":\"{at}\",{value}}}}}\n"),
-        None => format!("{{{key},{value}}}\n"),
+    let mut line = Vec::with_capacity(entry.key().len() + entry.value().len() + 32);
+    line.push(b'{');
+    append_field(&mut line, "key", entry.key());
+    line.push(b',');
+    if let Some(at) = deadline_ms.map(format_time) {
+        line.extend(format!("\"expiring\":{{\"at\":\"{at}\",").as_bytes());
+    }
+    append_field(&mut line, "value", entry.value());
+    if deadline_ms.is_some() {
+        line.push(b'}');
+    }
+    line.extend(b"}\n");
+    String::from_utf8(line).expect("JSON should be UTF-8")
+}
+
+/// Appends a member of a JSON object. Bytes that are not UTF-8 become base64, and their name ends in 64.
+fn append_field(line: &mut Vec<u8>, name: &str, bytes: &[u8]) {
+    line.push(b'"');
+    line.extend(name.as_bytes());
+    if let Ok(text) = str::from_utf8(bytes) {
+        line.extend(b"\":");
+        serde_json::to_writer(line, text).expect("a string should serialize");
+    } else {
+        line.extend(format!("64\":\"{}\"", STANDARD.encode(bytes)).as_bytes());
     }
 }
 

@@ -26,6 +26,19 @@ async fn first_batch(
     Ok(source.next_batch().await?.unwrap())
 }
 
+#[test]
+fn a_line_escapes_text_and_encodes_other_bytes() {
+    let entry = |key: &'static [u8], value: &'static [u8]| {
+        Entry::from(v1::KeyValue { key_bytes: key.into(), value_bytes: value.into(), ..Default::default() })
+    };
+    assert_eq!(jsonl_line(&entry(b"a\"b", b"\xff"), None).trim_end(), r#"{"key":"a\"b","value64":"/w=="}"#);
+    let at = format_time(1000);
+    assert_eq!(
+        jsonl_line(&entry(b"\xff", b"1\n2"), Some(1000)).trim_end(),
+        format!(r#"{{"key64":"/w==","expiring":{{"at":"{at}","value":"1\n2"}}}}"#)
+    );
+}
+
 #[tokio::test]
 async fn no_export_turns_a_key_with_a_lease_into_a_permanent_one() {
     let node = Node::temporary().await.unwrap();
