@@ -235,6 +235,10 @@ impl Snapshot {
         self.0.iter().map(lograft_client::Entry::key).collect()
     }
 
+    fn rows(&self) -> Vec<Row> {
+        self.0.iter().cloned().map(Row).collect()
+    }
+
     fn nested<'py>(&self, py: Python<'py>, indexed_lists: bool) -> PyResult<Bound<'py, PyAny>> {
         let mut document = self.0.document().map_err(|error| raise(py, &error))?;
         if indexed_lists {

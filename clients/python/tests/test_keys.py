@@ -1,5 +1,6 @@
 """Reads, writes, history and transactions."""
 
+import dataclasses
 import pickle
 import time
 
@@ -30,6 +31,9 @@ def test_an_entry_has_its_value_and_metadata(client):
     assert (entry.create_revision, entry.revision, entry.version, entry.lease) == (created, changed, 2, None)
     assert "größe" in repr(entry)
     assert entry == client.get("größe", serializable=True) == pickle.loads(pickle.dumps(entry))
+    assert {entry} == {lograft.Entry(**dataclasses.asdict(entry))}
+    with pytest.raises(dataclasses.FrozenInstanceError):
+        entry.value = b""
 
 
 def test_keys_and_values_can_be_binary(client):

@@ -103,6 +103,8 @@ def test_a_mirror_yields_immutable_snapshots_of_whole_transactions(client):
 
     assert (list(before), before["a/1"].text) == (["a/1"], "v")
     assert (list(after.values()), after.revision, len(after)) == (client.list("a/"), result.revision, 2)
+    assert list(after.items()) == [(key, after[key]) for key in ["a/2", "a/3"]]
+    assert (len(after.values()), after["a/2"] in after.values(), after == dict(after)) == (2, True, True)
     with pytest.raises(KeyError):
         after["a/1"]
     with pytest.raises(TypeError):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import ItemsView, Iterator, Mapping, ValuesView
 from dataclasses import dataclass
 from datetime import datetime, timezone
 from typing import Any, Literal, TypeAlias
@@ -62,6 +62,22 @@ class Entry(_Keyed):
         shown = self.value[:80]
         rest = "" if shown == self.value else "..."
         return f"Entry(key={self.key!r}, value={shown!r}{rest}, revision={self.revision})"
+
+
+class _NewEntry(Entry):
+    """An entry whose fields can still be assigned, which is three times as fast as a frozen `__init__`."""
+
+    __slots__ = ()
+    __setattr__ = object.__setattr__
+    __delattr__ = object.__delattr__
+
+
+def new_entry(row: _native._Entry) -> Entry:
+    entry: Any = object.__new__(_NewEntry)
+    entry.key_bytes, entry.value, entry.revision, entry.create_revision, entry.version, entry.lease = row
+    entry.__class__ = Entry
+    frozen: Entry = entry
+    return frozen
 
 
 class Entries(list[Entry]):
@@ -162,7 +178,15 @@ class Snapshot(Mapping[str, Entry]):
         row = self._native.get(key) if isinstance(key, Data) else None
         if row is None:
             raise KeyError(key)
-        return Entry(*row)
+        return new_entry(row)
+
+    def values(self) -> ValuesView[Entry]:
+        """Return a view of the entries."""
+        return _Values(self)
+
+    def items(self) -> ItemsView[str, Entry]:
+        """Return a view of the keys with their entries."""
+        return _Items(self)
 
     def __iter__(self) -> Iterator[str]:
         return map(decode_key, self._native.keys())
@@ -174,8 +198,24 @@ class Snapshot(Mapping[str, Entry]):
         return f"<Snapshot revision={self.revision} keys={len(self)}>"
 
 
+class _Values(ValuesView[Entry]):
+    """Iterates without looking up each key, unlike the view that `Mapping` provides."""
+
+    _mapping: Snapshot
+
+    def __iter__(self) -> Iterator[Entry]:
+        return map(new_entry, self._mapping._native.rows())
+
+
+class _Items(ItemsView[str, Entry]):
+    _mapping: Snapshot
+
+    def __iter__(self) -> Iterator[tuple[str, Entry]]:
+        return ((entry.key, entry) for entry in self._mapping.values())
+
+
 def to_entry(row: _native._Entry | None) -> Entry | None:
-    return None if row is None else Entry(*row)
+    return None if row is None else new_entry(row)
 
 
 def to_stale(row: _native._Stale | None) -> Stale | None:
@@ -194,7 +234,7 @@ def to_schema(prefix: str, text: str, overrides: str) -> Schema:
 
 
 def to_entries(rows: list[_native._Entry], revision: int) -> Entries:
-    entries = Entries(Entry(*row) for row in rows)
+    entries = Entries(map(new_entry, rows))
     entries.revision = revision
     return entries
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from . import _native
 from ._base import BaseClient
 from ._calls import finish
-from ._data import Data, Entry, decode_key
+from ._data import Data, Entry, decode_key, new_entry
 from ._holds import AsyncLease, AsyncLock, Lease, Lock, fence, lease_id
 from ._native import encode
 
@@ -166,7 +166,7 @@ class Txn(_BaseTxn):
     def commit(self) -> TxnResult:
         """Execute the transaction. A failed condition is not an error: check `succeeded`."""
         succeeded, revision, rows = self._send().wait()
-        return TxnResult(succeeded, revision, [Entry(*row) for row in rows])
+        return TxnResult(succeeded, revision, list(map(new_entry, rows)))
 
 
 class AsyncTxn(_BaseTxn):
@@ -175,4 +175,4 @@ class AsyncTxn(_BaseTxn):
     async def commit(self) -> TxnResult:
         """Execute the transaction. A failed condition is not an error: check `succeeded`."""
         succeeded, revision, rows = await finish(self._send())
-        return TxnResult(succeeded, revision, [Entry(*row) for row in rows])
+        return TxnResult(succeeded, revision, list(map(new_entry, rows)))
