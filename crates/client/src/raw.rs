@@ -53,7 +53,7 @@ const _: () = assert!(SLOW_CONNECTION_AFTER.as_millis() < SLOW_AFTER.as_millis()
 /// Longer timeouts are reduced to this, so that deadlines cannot overflow. gRPC cannot express much more.
 const MAX_TIMEOUT: Duration = Duration::from_secs(365 * 86_400);
 
-/// The timeout for each chunk of a backup, which the node reads from disk.
+/// The timeout for each chunk of a backup.
 pub const CHUNK_WITHIN: Duration = Duration::from_secs(60);
 
 /// The cluster's endpoints and the timeouts.
@@ -287,7 +287,7 @@ impl RawClient {
     }
 
     /// Starts a backup on the first endpoint that responds. [`Options::command_timeout`] limits how long the node may
-    /// take to write the snapshot, but not the transfer of the chunks.
+    /// take to begin, but not the transfer of the chunks.
     ///
     /// # Errors
     /// See [`Error`].
@@ -301,7 +301,8 @@ impl RawClient {
     /// See [`Error`].
     pub async fn backup_with(&self, request: v1::BackupRequest) -> Result<Chunks, Error> {
         let call = Call::streaming("/lograft.v1.Cluster/Backup");
-        Ok(Chunks { stream: self.call_once(call, &request).await?.1 })
+        let (at, stream) = self.call_once(call, &request).await?;
+        Ok(Chunks { stream, address: self.endpoints[at].address().to_owned() })
     }
 
     /// Fetches the status of every endpoint concurrently. The results are in endpoint order.
@@ -517,6 +518,7 @@ impl RawClient {
 #[derive(Debug)]
 pub struct Chunks {
     stream: Responses,
+    address: String,
 }
 
 impl Chunks {
@@ -527,6 +529,15 @@ impl Chunks {
     pub async fn next(&mut self) -> Result<Option<v1::BackupChunk>, Error> {
         match timeout(CHUNK_WITHIN, self.stream.next()).await {
             Ok(Ok(chunk)) => Ok(chunk),
+            // Only a local error has a source. Its text, such as "broken pipe", could mean the caller's output.
+            Ok(Err(status)) if std::error::Error::source(&status).is_some() => {
+                let why = format!(
+                    "backup interrupted: lost the connection to {} ({}); retry, or use another node",
+                    self.address,
+                    wording::status_message(&status)
+                );
+                Err(Error::Failed(why.into()))
+            }
             Ok(Err(status)) => Err(Error::Failed(wording::status_message(&status).into())),
             Err(_) => {
                 let seconds = CHUNK_WITHIN.as_secs();

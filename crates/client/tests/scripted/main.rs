@@ -17,6 +17,7 @@ use lograft_types::{ClusterId, Revision};
 
 use mute_port::{MutePort, holds_a_request};
 
+mod backups;
 mod credentials;
 mod holders;
 mod keys;
