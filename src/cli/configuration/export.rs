@@ -41,8 +41,8 @@ Examples:
   lograft export --prefix app/ --revision 812          the keys as they were at revision 812
 
 All keys are read at one revision. If a format cannot represent a key, its value or its TTL, nothing is written, and the
-error names the key. Only jsonl has the deadline of a key with a TTL. Keys of granted leases, such as locks, are left out
-and named.")]
+error names the key. Only jsonl has the deadline of a key with a TTL. Keys of granted leases, such as locks, are left
+out and named.")]
 pub struct ExportArgs {
     /// Export only keys with this prefix [default: all keys]
     #[arg(value_name = "PREFIX")]

@@ -158,7 +158,7 @@ fn statement(text: &str) -> Result<(Option<Variable<'_>>, &str), &'static str> {
     };
     if has_placeholder(&value) {
         return Err(
-            "${…} is not expanded, but some readers do that even in single quotes: import it as JSON",
+            "${…} is not expanded, but some readers do that even in single quotes: convert the file to JSON",
         );
     }
     if !written.starts_with('\'') && has_expansion(&value) {
