@@ -9,6 +9,7 @@ round trip of 40 ms to its node, without a limit on the bandwidth.
 import asyncio
 import contextlib
 import json
+import re
 import shutil
 import statistics
 import subprocess
@@ -21,7 +22,7 @@ from functools import partial
 from pathlib import Path
 
 from tests.python.cluster import Cluster, to_base64
-from tests.python.sandbox import Sandbox, isolate, request
+from tests.python.sandbox import Sandbox, isolate, request, wait_for
 
 KEYS, VALUE_BYTES, LEASES, ROUNDS, ONE_WAY_S = 100_000, 1000, 1000, 5, 0.02
 
@@ -89,7 +90,7 @@ class Store:
 
     def restore(self, *command: str | Path) -> None:
         shutil.rmtree(self.restored, ignore_errors=True)
-        execute(*command, self.backup, "--data-dir", self.restored)
+        execute(*command, "--data-dir", self.restored)
 
     def write_and_hear(self) -> None:
         """Writes a key 100 times, each after the event of the last."""
@@ -101,7 +102,23 @@ class Store:
                 assert json.loads(events.readline())["result"]["events"]
 
 
-def rows(this: Store, etcd: Store) -> Iterator[tuple[str, Action, Action]]:
+def record_continuous_backup(directory: Path, lograft: Path) -> str:
+    """Returns the URL of a filled store's backup. It has its own cluster, because the upload would slow other rows."""
+    url = (directory / "bucket").as_uri()
+    with Sandbox(directory / "recorded") as sandbox:
+        cluster = Cluster(sandbox, lograft).use(lograft, "serve", f"--backup-url={url}")
+        Store(cluster, lograft)
+        revision = int(cluster.http("POST", "/v3/kv/put", {"key": to_base64("last")})["header"]["revision"])
+
+        def is_uploaded() -> bool:
+            listing = subprocess.run([lograft, "backups", url], capture_output=True, text=True, check=False).stdout
+            return any(int(found) >= revision for found in re.findall(r"revision (\d+)", listing))
+
+        wait_for("the upload", is_uploaded)
+    return url
+
+
+def rows(this: Store, etcd: Store, backup_url: str) -> Iterator[tuple[str, Action, Action]]:
     for name, place, ours, theirs in [
         ("Get a key", "near", "get bulk/000001", "get bulk/000001"),
         ("Set a key", "near", "set a b", "put a b"),
@@ -110,7 +127,6 @@ def rows(this: Store, etcd: Store) -> Iterator[tuple[str, Action, Action]]:
         ("Export them", "near", "export --prefix bulk/", "get bulk/ --prefix -w json"),
         ("List 1,000 leases; etcd shows only ids", "near", "lease list", "lease list"),
         ("Verify a node; etcd checks less", "near", "verify", "endpoint hashkv"),
-        ("Set a key, from far", "far", "set a b", "put a b"),
         ("Run a command under a lock, from far", "far", "lock job -- true", "lock job -- true"),
         ("List the keys, from far", "far", "ls bulk/", "get bulk/ --prefix"),
         ("List the leases, from far", "far", "lease list", "lease list"),
@@ -118,8 +134,9 @@ def rows(this: Store, etcd: Store) -> Iterator[tuple[str, Action, Action]]:
         yield name, partial(this.run, place, ours), partial(etcd.run, place, theirs)
     yield "100 writes over HTTP, each with its watch event", this.write_and_hear, etcd.write_and_hear
     yield "Save a backup", partial(this.save, "backup"), partial(etcd.save, "snapshot save")
-    etcdutl = etcd.program.with_name("etcdutl")
-    yield "Restore it", partial(this.restore, this.program, "restore"), partial(etcd.restore, etcdutl, "snapshot", "restore")
+    restore_etcd = partial(etcd.restore, etcd.program.with_name("etcdutl"), "snapshot", "restore", etcd.backup)
+    yield "Restore it", partial(this.restore, this.program, "restore", this.backup), restore_etcd
+    yield "Replay a continuous backup instead", partial(this.restore, this.program, "restore", backup_url), restore_etcd
     with this.cluster.hanging("n1"), etcd.cluster.hanging("n1"):
         ours, theirs = (",".join(store.cluster.endpoints) for store in (this, etcd))
         yield "Get a key while the first endpoint hangs", partial(this.run, ours, "get a"), partial(etcd.run, theirs, "get a")
@@ -134,10 +151,11 @@ def milliseconds(action: Action) -> float:
 def main(etcd: Path, lograft: Path) -> None:
     isolate()
     with tempfile.TemporaryDirectory() as work, Sandbox(Path(work, "this")) as ours, Sandbox(Path(work, "etcd")) as theirs:
+        backup_url = record_continuous_backup(Path(work), lograft)
         this = Store(Cluster(ours, lograft).use(lograft, "etcd"), lograft)
         other = Store(Cluster(theirs, lograft).use(etcd), etcd.with_name("etcdctl"))
         print("| Task | Lograft, ms | etcd, ms | Ratio |\n|---|--:|--:|--:|")
-        for name, *actions in rows(this, other):
+        for name, *actions in rows(this, other, backup_url):
             rounds = [[milliseconds(action) for action in actions] for _ in range(ROUNDS)]
             first, second = map(statistics.median, zip(*rounds, strict=True))
             print(f"| {name} | {first:,.0f} | {second:,.0f} | {second / first:.2f} |", flush=True)
