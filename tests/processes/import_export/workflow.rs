@@ -265,6 +265,16 @@ async fn an_import_warns_of_a_key_that_is_also_a_folder() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pruning_is_suggested_only_for_a_conflict_with_a_stored_key() {
+    let store = Store::start(&[]).await;
+    for (file, suggests) in [("a: x\na/b: y", false), ("a/c: z", true)] {
+        let (code, _, errors) = finish(store.spawn("import - --prefix t/ --format yaml --yes", file));
+        assert!(code == 0 && errors.contains("t/a is both a key and a folder"), "{file}: {errors}");
+        assert_eq!(errors.contains("--prune"), suggests, "{file}: {errors}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn excluded_keys_are_not_compared_written_moved_or_pruned() {
     let store = Store::start(&[]).await;
     store.ok("import -", "s: {db: {host: s}, dbx: 1}\np: {db: {host: p, user: p}, own: p}");

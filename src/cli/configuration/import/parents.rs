@@ -17,6 +17,7 @@ pub(super) async fn warn(client: &Client, contents: &Contents, plan: &Plan) {
     let removals = plan.changes.iter().filter(|change| change.action == Action::Remove);
     let removed: BTreeSet<&[u8]> = removals.map(|change| &change.key[..]).collect();
     let mut parents = parents_in_file(contents);
+    let mut has_stored_conflict = false;
     for prefix in prefixes(contents) {
         let mut stored = client.list(prefix).keys_only();
         let mut records = contents.records.range::<[u8], _>((Included(prefix), Unbounded)).peekable();
@@ -25,7 +26,9 @@ pub(super) async fn warn(client: &Client, contents: &Contents, plan: &Plan) {
             while records.next_if(|(key, _)| key[..] < *entry.key()).is_some() {}
             let is_in_file = records.peek().is_some_and(|(key, _)| key[..] == *entry.key());
             if !is_in_file && !removed.contains(entry.key()) {
-                parents.extend(parent_and_child(contents, entry.key()));
+                let conflict = parent_and_child(contents, entry.key());
+                has_stored_conflict |= conflict.is_some();
+                parents.extend(conflict);
             }
         }
     }
@@ -37,7 +40,7 @@ pub(super) async fn warn(client: &Client, contents: &Contents, plan: &Plan) {
         format!("warning: {} is both a key and a folder of {}", quote_key(parent), quote_key(child))
     });
     print_first(&warnings.collect::<Vec<_>>());
-    let prune = if contents.prunes || contents.prefix.is_empty() {
+    let prune = if !has_stored_conflict || contents.prunes || contents.prefix.is_empty() {
         ""
     } else {
         ", or import with --prune to delete all keys that the file lacks"
