@@ -148,7 +148,8 @@ impl IntoFuture for Register {
 /// takes its key back from the older one that a restore has brought back.
 ///
 /// The workers of one instance can register the same key and value. A worker that sees another instance take the
-/// key over from them before its own first check passes does not take the key back, but stands by as well.
+/// key over from them before its own first check passes does not take the key back, but stands by as well. It
+/// cannot tell whether that instance has since crashed, in which case the key is free once its TTL ends.
 #[derive(Debug)]
 #[must_use = "dropping a registration deletes its key"]
 pub struct Registration {

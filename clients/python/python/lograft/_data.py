@@ -65,7 +65,7 @@ class Entry(_Keyed):
 
 
 class _NewEntry(Entry):
-    """An entry whose fields can still be assigned, which is three times as fast as a frozen `__init__`."""
+    """An entry under construction. Assigning its fields is much faster than the `__init__` of a frozen class."""
 
     __slots__ = ()
     __setattr__ = object.__setattr__

@@ -47,8 +47,8 @@ impl Check {
         check
     }
 
-    /// Waits for the result, and no longer paces the check. It covers the history too, which a backup in etcd's format
-    /// lacks, so the paced rest could outlast the client's timeout.
+    /// Stops pacing the check, and waits for its result. A backup in etcd's format omits the history, which the check
+    /// includes, so a paced check could continue long after the transfer and exceed the client's timeout.
     pub(super) async fn is_intact(&mut self) -> Result<bool, Error> {
         self.is_awaited.store(true, Ordering::Relaxed);
         (&mut self.is_intact).await.map_err(|_| Error::unexpected_response())
