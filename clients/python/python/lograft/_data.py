@@ -65,7 +65,7 @@ class Entry(_Keyed):
 
 
 class _NewEntry(Entry):
-    """An entry under construction. Assigning its fields is much faster than the `__init__` of a frozen class."""
+    """An entry under construction. Assigning its fields is much faster than a frozen `__init__`."""
 
     __slots__ = ()
     __setattr__ = object.__setattr__
