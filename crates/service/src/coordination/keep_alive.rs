@@ -197,16 +197,17 @@ impl KeepAliveStream {
         let context = self.context.next_request();
         let (mut sender, result) = oneshot::channel();
         // Run in a separate task, so that the keep-alive finishes and releases its permits even if the client stops
-        // reading.
+        // reading. The task owns the memory, because it outlives a stream that ends, and passes it on with the result.
         spawn(async move {
-            tokio::select! {
-                result = async { service.renew_patiently(&context, lease?).await } => drop(sender.send(result)),
-                () = sender.closed() => {}
-            }
+            let result = tokio::select! {
+                result = async { service.renew_patiently(&context, lease?).await } => result,
+                () = sender.closed() => return,
+            };
+            drop(sender.send((result, memory)));
         });
         self.in_flight.push_back(Box::pin(async move {
-            let _memory = memory;
-            result.await.unwrap_or_else(|_| Err(shutting_down()))
+            let (result, _memory) = result.await.map_err(|_| shutting_down())?;
+            result
         }));
     }
 }

@@ -58,3 +58,21 @@ async fn a_watch_without_memory_is_refused_alone_and_leaves_memory_for_queued_re
     fixture.swap(1).await.unwrap();
     assert!(matches!(updates.next().await, Some(Ok((_, WatchUpdate::Events(_))))));
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_keep_alives_of_a_closed_stream_hold_their_memory_until_their_tasks_end() {
+    let fixture = Fixture::new(LONG_MS).await;
+    let leases = stream::repeat(Ok(LeaseId::new(7))).boxed();
+    let mut renewals = fixture.service.keep_alive_stream(&fixture.context("").await, leases).await.unwrap();
+    let idle_bytes = fixture.admission.reserved_bytes();
+    fixture.script.hold();
+    assert!(renewals.next().now_or_never().is_none());
+    let busy_bytes = fixture.admission.reserved_bytes();
+    assert!(busy_bytes > idle_bytes);
+
+    // The tasks run on this thread, so they cannot end before the next `await`.
+    drop(renewals);
+    assert_eq!(fixture.admission.reserved_bytes(), busy_bytes);
+    sleep(Duration::from_millis(1)).await;
+    assert_eq!(fixture.admission.reserved_bytes(), 0);
+}
