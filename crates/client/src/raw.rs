@@ -529,7 +529,7 @@ impl Chunks {
     pub async fn next(&mut self) -> Result<Option<v1::BackupChunk>, Error> {
         match timeout(CHUNK_WITHIN, self.stream.next()).await {
             Ok(Ok(chunk)) => Ok(chunk),
-            // Only a local error has a source. Its text, such as "broken pipe", could mean the caller's output.
+            // Only a transport error has a source. Name the node, or "broken pipe" would seem to mean the output file.
             Ok(Err(status)) if std::error::Error::source(&status).is_some() => {
                 let why = format!(
                     "backup interrupted: lost the connection to {} ({}); retry, or use another node",

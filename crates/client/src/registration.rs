@@ -148,8 +148,9 @@ impl IntoFuture for Register {
 /// takes its key back from the older one that a restore has brought back.
 ///
 /// The workers of one instance can register the same key and value. A worker that sees another instance take the
-/// key over from them before its own first check passes does not take the key back, but stands by as well. It
-/// cannot tell whether that instance has since crashed, in which case the key is free once its TTL ends.
+/// key over from them before its own first check passes does not take the key back, but stands by as well. That
+/// includes an older instance that takes its key back after a restore. If the other instance has since crashed, the key
+/// is free once its TTL ends.
 #[derive(Debug)]
 #[must_use = "dropping a registration deletes its key"]
 pub struct Registration {

@@ -197,7 +197,7 @@ impl KeepAliveStream {
         let context = self.context.next_request();
         let (mut sender, result) = oneshot::channel();
         // Run in a separate task, so that the keep-alive finishes and releases its permits even if the client stops
-        // reading. The task owns the memory, because it outlives a stream that ends, and passes it on with the result.
+        // reading. The task can outlive the stream, so the memory stays reserved by the task, and then by its result.
         spawn(async move {
             let result = tokio::select! {
                 result = async { service.renew_patiently(&context, lease?).await } => result,
