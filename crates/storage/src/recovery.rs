@@ -562,10 +562,9 @@ impl SegmentCursor {
 /// A page of zeros, to overwrite what is cut.
 pub(super) const ZEROS: [u8; PAGE_BYTES] = [0; PAGE_BYTES];
 
-/// Not generic, so that a debug build scans the unused megabytes of a segment with this crate's optimized code.
-#[inline(never)]
+/// Compares whole pages, because a loop over the unused megabytes of a segment would test one byte at a time.
 fn is_zero(bytes: &[u8]) -> bool {
-    bytes.iter().all(|byte| *byte == 0)
+    bytes.chunks(ZEROS.len()).all(|page| ZEROS.starts_with(page))
 }
 
 #[cfg(test)]

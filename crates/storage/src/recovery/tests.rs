@@ -357,3 +357,15 @@ fn a_file_named_segment_0_is_not_read() {
     os.put(&path(0), bytes);
     assert_eq!(opened(&os).entries.len(), 14);
 }
+
+#[test]
+fn a_single_byte_anywhere_makes_a_range_nonzero() {
+    assert!(is_zero(&[]));
+    let mut bytes = vec![0; 2 * PAGE_BYTES + 8];
+    assert!(is_zero(&bytes));
+    for at in 0..bytes.len() {
+        bytes[at] = 1;
+        assert!(!is_zero(&bytes), "byte {at}");
+        bytes[at] = 0;
+    }
+}
