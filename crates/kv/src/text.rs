@@ -72,18 +72,19 @@ impl Form {
     }
 }
 
-/// Whether there are at least 16 bytes, and all are ASCII without escapes. The last chunk overlaps the previous one,
-/// because checking a remainder byte by byte would cost more than all the rest of a short key or value.
+/// Whether all bytes are ASCII without escapes. The last chunk overlaps the previous one, because checking a remainder
+/// byte by byte would cost more than all the rest of a short key or value.
 fn is_plain_ascii(bytes: &[u8]) -> bool {
-    fn is_plain<const N: usize>(chunk: &[u8; N]) -> bool {
+    const fn is_special(byte: u8) -> bool {
         // As a signed number, a byte outside ASCII is less than a space too.
-        let is_special = |byte: u8| (byte.cast_signed() < 0x20) | (byte == b'"') | (byte == b'\\');
+        (byte.cast_signed() < 0x20) | (byte == b'"') | (byte == b'\\')
+    }
+    fn is_plain<const N: usize>(chunk: &[u8; N]) -> bool {
         !chunk.iter().fold(false, |found, byte| found | is_special(*byte))
     }
+    let Some(last_chunk) = bytes.last_chunk::<16>() else { return !bytes.iter().copied().any(is_special) };
     let (long_chunks, rest) = bytes.as_chunks::<64>();
-    bytes.last_chunk::<16>().is_some_and(is_plain)
-        && long_chunks.iter().all(is_plain)
-        && rest.as_chunks::<16>().0.iter().all(is_plain)
+    is_plain(last_chunk) && long_chunks.iter().all(is_plain) && rest.as_chunks::<16>().0.iter().all(is_plain)
 }
 
 /// Consumes `expected` from the input; `None` if the input does not start with it.
@@ -125,7 +126,7 @@ mod tests {
 
     #[test]
     fn any_special_byte_is_found_at_any_position() {
-        for len in 16..150 {
+        for len in 1..150 {
             for (at, byte) in (0..len).flat_map(|at| (0..=u8::MAX).map(move |byte| (at, byte))) {
                 let mut bytes = vec![b'a'; len];
                 bytes[at] = byte;

@@ -26,6 +26,7 @@
 //! supplies that check ([`CheckLines`]). Memory use while reading a snapshot is bounded by the file's size, but a
 //! block may be as long as its longest line.
 
+mod crc;
 mod encoder;
 mod error;
 mod file;

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use lograft_os::{Os, ReadFile};
 use lograft_types::ClusterId;
 
+use super::crc;
 use super::error::SnapshotError;
 use super::format::{
     BackupStamp, BlockEnd, Defect, MAX_BLOCK_END_BYTES, MAX_HEADER_BYTES, SnapshotHeader, SnapshotId,
@@ -360,7 +361,7 @@ impl<F: ReadFile> Frame<'_, F> {
             let lines_end = end - line.len() as u64;
             let lines =
                 usize::try_from(lines_end - start).map_err(|_| self.corrupt("a block is too long"))?;
-            crc32c = crc32c::crc32c_combine(crc32c, block_end.crc32c, lines);
+            crc32c = crc::combine(crc32c, block_end.crc32c, lines);
             crc32c = crc32c::crc32c_append(crc32c, line);
             keys = keys.saturating_add(block_end.keys);
             blocks.push(Block { start, lines_end, end: block_end });
