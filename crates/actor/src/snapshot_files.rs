@@ -14,7 +14,7 @@ use lograft_admission::memory::load_limit;
 use lograft_kv::Store;
 use lograft_node::space::budget::Budget;
 use lograft_node::{Event, LoadError, RETAINED_SNAPSHOTS, SnapshotInfo, SnapshotOrder, StartState};
-use lograft_os::{Os as _, Output as _, threads};
+use lograft_os::{Os as _, Output as _, huge_pages, threads};
 use lograft_storage::incidents::Incidents;
 use lograft_storage::snapshot::{
     self, Newest, Progress, SnapshotError, SnapshotFile, SnapshotId, SnapshotWriter,
@@ -67,7 +67,7 @@ impl SnapshotFiles {
             ControlFlow::Continue(())
         };
         let newest = snapshot::open_newest(&HostOs, &self.dir, self.cluster, |file| {
-            match lograft_node::load_within(file, load_threads(), load_limit(budget), &report) {
+            match load_store(file, budget, &report) {
                 Err(LoadError::Snapshot(error)) => Err(error),
                 // A lack of memory ends the search: the log would lead from an older snapshot to the same state.
                 loaded @ (Ok(_) | Err(LoadError::OutOfMemory(_))) => Ok(loaded),
@@ -195,8 +195,7 @@ impl SnapshotFiles {
             if is_wanted() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         };
         let file = self.open_file(id).map_err(LoadError::Snapshot);
-        let loaded = file
-            .and_then(|file| lograft_node::load_within(&file, load_threads(), load_limit(budget), &progress));
+        let loaded = file.and_then(|file| load_store(&file, budget, &progress));
         if !is_wanted() {
             return None;
         }
@@ -242,6 +241,18 @@ pub fn load_threads() -> usize {
         return 1;
     }
     thread::available_parallelism().map_or(1, usize::from).min(MAX_LOAD_THREADS)
+}
+
+fn load_store(
+    file: &SnapshotFile<HostOs>,
+    budget: Budget,
+    progress: &dyn Fn(u64, u64) -> ControlFlow<()>,
+) -> Result<Store, LoadError> {
+    // With small pages, a third of the time would go to page faults.
+    if file.size_bytes() >= huge_pages::MIN_MEMORY_BYTES {
+        huge_pages::resume();
+    }
+    lograft_node::load_within(file, load_threads(), load_limit(budget), progress)
 }
 
 fn write(

@@ -8,6 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::platform;
 
+/// A node uses huge pages once it has this much memory, or is about to. They save CPU time under load.
+pub const MIN_MEMORY_BYTES: u64 = 16 << 20;
+
 /// Whether huge pages are off only until [`resume`].
 static IS_DEFERRED: AtomicBool = AtomicBool::new(false);
 

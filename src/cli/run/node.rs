@@ -33,10 +33,7 @@ const MEMORY_RELEASE_INTERVAL: Duration = Duration::from_secs(2);
 /// Below this memory limit, the allocator must not hold memory in reserve.
 const SMALL_LIMIT_BYTES: u64 = 1 << 30;
 
-/// A node uses huge pages once it has this much memory. They save CPU time under load.
-const HUGE_PAGES_FROM_BYTES: u64 = 16 << 20;
-
-/// How often a smaller node checks its size.
+/// How often a node checks whether it has grown enough for huge pages.
 const GROWTH_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Adapts the allocator to the memory limit of the process.
@@ -127,7 +124,7 @@ fn new_runtime() -> std::io::Result<Runtime> {
         }
     });
     runtime.spawn(async {
-        while anonymous_bytes() < HUGE_PAGES_FROM_BYTES {
+        while anonymous_bytes() < huge_pages::MIN_MEMORY_BYTES {
             tokio::time::sleep(GROWTH_CHECK_INTERVAL).await;
         }
         huge_pages::resume();
