@@ -6,7 +6,7 @@ pub mod client;
 
 use std::future::ready;
 use std::path::Path;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -21,7 +21,6 @@ use lograft_proto::v1;
 use lograft_service::{
     ApiSettings, Environment, Error, MethodPolicy, PortStatus, RequestHead, Service, ServiceConfig,
 };
-use tonic::service::Routes;
 
 use crate::call::Call;
 use crate::grpc::{client_port_services, reflection};
@@ -90,9 +89,8 @@ pub fn config(handle: NodeHandle) -> ServiceConfig {
 
 /// The front end of a service with this configuration.
 pub fn front_end(config: ServiceConfig) -> Arc<FrontEnd> {
-    static REFLECTION: LazyLock<Routes> = LazyLock::new(|| reflection::for_clients(&[], &[]));
     let service = Service::new(config);
-    let standard_services = client_port_services(service.clone(), &[], REFLECTION.clone());
+    let standard_services = client_port_services(service.clone(), &[], reflection::for_clients(&[], &[]));
     FrontEnd::new(service, Arc::new(Isolated), standard_services)
 }
 

@@ -1,8 +1,13 @@
 //! Server reflection, in v1 and in the v1alpha that older tools use.
 
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
+use axum::body::Body;
+use axum::http::Request;
+use axum::routing::any;
+use lograft_runtime::tasks::blocking;
 use tonic::codec::CompressionEncoding::Gzip;
+use tonic::codegen::Service as _;
 use tonic::service::Routes;
 use tonic_reflection::server::Builder;
 
@@ -30,16 +35,31 @@ const PEER_SERVICES: [&str; 6] = [
     "grpc.reflection.v1alpha.ServerReflection",
 ];
 
-/// Describes the client port, with the services of another API. Parsing the descriptors is slow, so keep the result.
-pub fn for_clients(other_descriptors: &[u8], other_services: &[ServiceHealth]) -> Routes {
+/// Describes the client port, with the services of another API.
+pub fn for_clients(other_descriptors: &'static [u8], other_services: &[ServiceHealth]) -> Routes {
     let mut services = methods::services();
     services.extend(other_services.iter().map(|service| service.name));
-    routes(other_descriptors, &services)
+    lazy_routes(other_descriptors, services)
 }
 
 pub(super) fn for_peers() -> Routes {
-    static ROUTES: LazyLock<Routes> = LazyLock::new(|| routes(&[], &PEER_SERVICES));
-    ROUTES.clone()
+    lazy_routes(&[], PEER_SERVICES.to_vec())
+}
+
+/// Parses the descriptors at the first request. That would otherwise take a quarter of the start of a small node, and
+/// megabytes of its memory.
+fn lazy_routes(other_descriptors: &'static [u8], services: Vec<&'static str>) -> Routes {
+    let parsed = Arc::new(LazyLock::new(move || routes(other_descriptors, &services)));
+    let forward = any(move |request: Request<Body>| async move {
+        let Ok(response) = blocking(move || Routes::clone(&parsed)).await.call(request).await;
+        response
+    });
+    let mut router = Routes::default().into_axum_router();
+    for version in ["v1", "v1alpha"] {
+        router = router
+            .route(&format!("/grpc.reflection.{version}.ServerReflection/{{*method}}"), forward.clone());
+    }
+    router.into()
 }
 
 fn routes(other_descriptors: &[u8], services: &[&str]) -> Routes {

@@ -1,6 +1,6 @@
 //! The two APIs of a client port. A request's path decides which of them serves it.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use axum::body::Body;
 use axum::http::{Request, Response};
@@ -9,14 +9,12 @@ use lograft_api::grpc::{client_port_services, reflection};
 use lograft_api::{FrontEnd, PeerStatus, Served, Session};
 use lograft_etcd_api::{self as etcd, is_etcd_path};
 use lograft_service::{Error, Service};
-use tonic::service::Routes;
 
 /// Creates the front end of a port. Its health checks and its reflection cover both APIs.
 pub(crate) fn front_end(service: Service, peers: Arc<dyn PeerStatus>) -> Arc<FrontEnd> {
-    static REFLECTION: LazyLock<Routes> =
-        LazyLock::new(|| reflection::for_clients(lograft_proto::etcd::DESCRIPTOR_SET, etcd::SERVICES));
     etcd::register_metrics(&service);
-    let standard_services = client_port_services(service.clone(), etcd::SERVICES, REFLECTION.clone());
+    let reflection = reflection::for_clients(lograft_proto::etcd::DESCRIPTOR_SET, etcd::SERVICES);
+    let standard_services = client_port_services(service.clone(), etcd::SERVICES, reflection);
     FrontEnd::new(service, peers, standard_services)
 }
 
