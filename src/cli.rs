@@ -33,7 +33,10 @@ pub mod terminal;
 
 use std::process::ExitCode;
 
-use command_line::{Cli, CliCommand};
+use command_line::{
+    AccessCommand, Cli, CliCommand, ConfigurationCommand, CoordinateCommand, KeyCommand, ObserveCommand,
+    OperateCommand,
+};
 use configuration::import::{Operation, copy::copy};
 use coordinate::init::run_supervisor;
 pub use exit::{Code, Failure};
@@ -77,55 +80,91 @@ fn run(cli: Cli) -> Result<(), Failure> {
         CliCommand::Etcd { flags } => run::etcd::run(&flags, terminal::color::on_stderr(cli.color)),
         CliCommand::Config(args) => run::serve::print_config(&args),
         CliCommand::Cluster(args) => run::cluster::run(&args),
-        CliCommand::Get(args) => read_write::keys::get(&args),
-        CliCommand::Set(args) => read_write::keys::set(&args),
-        CliCommand::Edit(args) => run_to_completion(read_write::edit::edit(&args)),
-        CliCommand::Del(args) => read_write::del::del(&args),
-        CliCommand::List(args) => read_write::keys::list(&args),
-        CliCommand::Txn(args) => read_write::txn::run(&args),
-        CliCommand::Export(args) => configuration::export::export(&args),
-        CliCommand::Import(args) => configuration::import::import(&args),
-        CliCommand::Schema(subcommand) => configuration::schema::run_subcommand(&subcommand),
-        CliCommand::Du(args) => observe::du::du(&args),
-        CliCommand::Cp(args) => run_to_completion(copy(&args, Operation::Copy)),
-        CliCommand::Mv(args) => run_to_completion(copy(&args, Operation::Move)),
-        CliCommand::Ttl(args) => read_write::ttl::ttl(&args),
-        CliCommand::Whoami(args) => operate::auth::who_am_i(&args),
-        CliCommand::Watch(args) => read_write::watch::watch(&args),
-        CliCommand::History(args) => configuration::history::history(&args),
-        CliCommand::Diff(args) => configuration::history::diff(&args),
-        CliCommand::Undo(args) => configuration::undo::undo(&args),
-        CliCommand::Compact(args) => configuration::history::compact(&args),
-        CliCommand::Lease(subcommand) => coordinate::lease::run_subcommand(&subcommand),
-        CliCommand::Lock(args) => run_supervisor(coordinate::lock::lock(&args)),
-        CliCommand::Locks(args) => coordinate::lock_list::locks(&args),
-        CliCommand::Elect(args) => run_supervisor(coordinate::lock::elect(&args)),
-        CliCommand::Register(args) => run_supervisor(coordinate::register::register(&args)),
-        CliCommand::Status(args) => observe::status::status(&args),
-        CliCommand::Health(args) => observe::status::health(&args),
-        CliCommand::Top(args) => observe::top::top(&args),
-        CliCommand::Doctor(args) => observe::doctor::run(&args),
-        CliCommand::MoveLeader(args) => operate::move_leader::move_leader(&args),
-        CliCommand::Member(subcommand) => operate::member::member(&subcommand),
-        CliCommand::Upgrade(args) => operate::upgrade::run(&args),
-        CliCommand::Bench(args) => observe::bench::run(&args),
-        CliCommand::Snapshot(args) => operate::backup::snapshot(&args),
-        CliCommand::Backup(args) => operate::backup::backup(&args),
-        CliCommand::BackupKey(args) => operate::backup_key::generate(&args),
-        CliCommand::Backups(args) => operate::continuous_backup::list(&args),
-        CliCommand::Restore(args) => operate::backup::restore(&args),
-        CliCommand::Recover(args) => operate::recover::run(&args),
-        CliCommand::Verify(args) => operate::backup::verify(&args),
-        CliCommand::Auth(subcommand) => operate::auth::auth(&subcommand),
-        CliCommand::Role(subcommand) => operate::auth::role(&subcommand),
-        CliCommand::User(subcommand) => operate::auth::user(&subcommand),
-        CliCommand::Token(subcommand) => operate::auth::token(&subcommand),
-        CliCommand::Limit(subcommand) => operate::limit::run(&subcommand),
-        CliCommand::Cert(subcommand) => operate::cert::run(&subcommand),
-        CliCommand::Chart(subcommand) => operate::chart::run(&subcommand),
-        CliCommand::Log(args) => observe::log::run(&args),
+        CliCommand::Keys(subcommand) => run_keys(subcommand),
+        CliCommand::Configuration(subcommand) => run_configuration(subcommand),
+        CliCommand::Coordinate(subcommand) => run_coordinate(subcommand),
+        CliCommand::Observe(subcommand) => run_observe(subcommand),
+        CliCommand::Operate(subcommand) => run_operate(subcommand),
+        CliCommand::Access(subcommand) => run_access(subcommand),
         CliCommand::Completions { shell } => help::generated::completions(shell),
         CliCommand::Man { subcommand } => help::generated::man(&subcommand),
         CliCommand::Version => terminal::output::print(&format!("lograft {}\n", env!("CARGO_PKG_VERSION"))),
+    }
+}
+
+fn run_keys(subcommand: KeyCommand) -> Result<(), Failure> {
+    match subcommand {
+        KeyCommand::Get(args) => read_write::keys::get(&args),
+        KeyCommand::Set(args) => read_write::keys::set(&args),
+        KeyCommand::Edit(args) => run_to_completion(read_write::edit::edit(&args)),
+        KeyCommand::Del(args) => read_write::del::del(&args),
+        KeyCommand::List(args) => read_write::keys::list(&args),
+        KeyCommand::Ttl(args) => read_write::ttl::ttl(&args),
+        KeyCommand::Txn(args) => read_write::txn::run(&args),
+        KeyCommand::Watch(args) => read_write::watch::watch(&args),
+    }
+}
+
+fn run_configuration(subcommand: ConfigurationCommand) -> Result<(), Failure> {
+    match subcommand {
+        ConfigurationCommand::Export(args) => configuration::export::export(&args),
+        ConfigurationCommand::Import(args) => configuration::import::import(&args),
+        ConfigurationCommand::Schema(subcommand) => configuration::schema::run_subcommand(&subcommand),
+        ConfigurationCommand::Cp(args) => run_to_completion(copy(&args, Operation::Copy)),
+        ConfigurationCommand::Mv(args) => run_to_completion(copy(&args, Operation::Move)),
+        ConfigurationCommand::History(args) => configuration::history::history(&args),
+        ConfigurationCommand::Diff(args) => configuration::history::diff(&args),
+        ConfigurationCommand::Undo(args) => configuration::undo::undo(&args),
+        ConfigurationCommand::Compact(args) => configuration::history::compact(&args),
+    }
+}
+
+fn run_coordinate(subcommand: CoordinateCommand) -> Result<(), Failure> {
+    match subcommand {
+        CoordinateCommand::Lease(subcommand) => coordinate::lease::run_subcommand(&subcommand),
+        CoordinateCommand::Lock(args) => run_supervisor(coordinate::lock::lock(&args)),
+        CoordinateCommand::Locks(args) => coordinate::lock_list::locks(&args),
+        CoordinateCommand::Elect(args) => run_supervisor(coordinate::lock::elect(&args)),
+        CoordinateCommand::Register(args) => run_supervisor(coordinate::register::register(&args)),
+    }
+}
+
+fn run_observe(subcommand: ObserveCommand) -> Result<(), Failure> {
+    match subcommand {
+        ObserveCommand::Status(args) => observe::status::status(&args),
+        ObserveCommand::Health(args) => observe::status::health(&args),
+        ObserveCommand::Top(args) => observe::top::top(&args),
+        ObserveCommand::Du(args) => observe::du::du(&args),
+        ObserveCommand::Doctor(args) => observe::doctor::run(&args),
+        ObserveCommand::Bench(args) => observe::bench::run(&args),
+        ObserveCommand::Log(args) => observe::log::run(&args),
+    }
+}
+
+fn run_operate(subcommand: OperateCommand) -> Result<(), Failure> {
+    match subcommand {
+        OperateCommand::MoveLeader(args) => operate::move_leader::move_leader(&args),
+        OperateCommand::Member(subcommand) => operate::member::member(&subcommand),
+        OperateCommand::Upgrade(args) => operate::upgrade::run(&args),
+        OperateCommand::Snapshot(args) => operate::backup::snapshot(&args),
+        OperateCommand::Backup(args) => operate::backup::backup(&args),
+        OperateCommand::Backups(args) => operate::continuous_backup::list(&args),
+        OperateCommand::BackupKey(args) => operate::backup_key::generate(&args),
+        OperateCommand::Restore(args) => operate::backup::restore(&args),
+        OperateCommand::Recover(args) => operate::recover::run(&args),
+        OperateCommand::Verify(args) => operate::backup::verify(&args),
+        OperateCommand::Chart(subcommand) => operate::chart::run(&subcommand),
+    }
+}
+
+fn run_access(subcommand: AccessCommand) -> Result<(), Failure> {
+    match subcommand {
+        AccessCommand::Auth(subcommand) => operate::auth::auth(&subcommand),
+        AccessCommand::Whoami(args) => operate::auth::who_am_i(&args),
+        AccessCommand::Role(subcommand) => operate::auth::role(&subcommand),
+        AccessCommand::User(subcommand) => operate::auth::user(&subcommand),
+        AccessCommand::Token(subcommand) => operate::auth::token(&subcommand),
+        AccessCommand::Limit(subcommand) => operate::limit::run(&subcommand),
+        AccessCommand::Cert(subcommand) => operate::cert::run(&subcommand),
     }
 }

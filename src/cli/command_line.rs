@@ -3,6 +3,7 @@
 mod bench;
 mod disaster_recovery;
 mod doctor;
+mod groups;
 mod layout;
 mod overview;
 #[cfg(test)]
@@ -17,40 +18,16 @@ use std::path::PathBuf;
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args, ColorChoice, Command, CommandFactory, FromArgMatches, Parser, Subcommand};
-use clap_complete::Shell;
 
 pub use bench::BenchArgs;
 pub use disaster_recovery::{BackupArgs, BackupFormat, RecoverArgs, RestoreArgs, VerifyArgs};
 pub use doctor::DoctorArgs;
+pub use groups::{
+    AccessCommand, CliCommand, ConfigurationCommand, CoordinateCommand, KeyCommand, ObserveCommand,
+    OperateCommand,
+};
 
-use super::args::{ClientArgs, EXIT_CODES, Endpoints, Format, HealthArgs, MoveLeaderArgs, StatusArgs};
-use super::operate::backup_key::BackupKeyArgs;
-use super::operate::continuous_backup::BackupsArgs;
-use super::operate::upgrade::UpgradeArgs;
-
-use super::configuration::export::ExportArgs;
-use super::configuration::history::{CompactArgs, DiffArgs, HistoryArgs};
-use super::configuration::import::ImportArgs;
-use super::configuration::import::copy::CopyArgs;
-use super::configuration::schema::{SCHEMA_NOTES, SchemaCommand};
-use super::configuration::undo::UndoArgs;
-use super::coordinate::lease::{LEASE_NOTES, LeaseCommand};
-use super::coordinate::lock::{ElectArgs, GIVE_UP, LockArgs};
-use super::coordinate::lock_list::LocksArgs;
-use super::coordinate::register::RegisterArgs;
-use super::observe::du::DuArgs;
-use super::observe::top::TopArgs;
-use super::operate::auth::{AUTH_NOTES, AuthCommand, RoleCommand, TokenCommand, UserCommand};
-use super::operate::cert::{CERT_NOTES, CertCommand};
-use super::operate::chart::ChartCommand;
-use super::operate::limit::{LIMIT_NOTES, LimitCommand};
-use super::operate::member::{MEMBER_NOTES, MemberCommand};
-use super::read_write::del::DelArgs;
-use super::read_write::edit::EditArgs;
-use super::read_write::keys::{GetArgs, ListArgs, SetArgs};
-use super::read_write::ttl::TtlArgs;
-use super::read_write::txn::TxnArgs;
-use super::read_write::watch::WatchArgs;
+use super::args::{ClientArgs, EXIT_CODES, Endpoints, Format};
 use lograft_config::{CONFIG_FILE_SETTING, Kind, SETTINGS, Setting, env_name};
 
 const TOP_LEVEL_NOTES: &str = "\
@@ -62,29 +39,15 @@ Environment:
   LOGRAFT_…           each client flag and each flag of `serve`: LOGRAFT_DATA_DIR for --data-dir
   NO_COLOR            disable colors (--color takes precedence)";
 
-const SERVE_EXAMPLES: &str = "\
-Examples:
-  lograft serve
-      run a cluster of one node on 127.0.0.1:2379 and :2380 with its data in ./default.lograft
-  lograft serve --name n1 --data-dir /var/lib/lograft \\
-      --listen-client-urls http://0.0.0.0:2379 --advertise-client-urls http://10.0.0.1:2379 \\
-      --listen-peer-urls http://0.0.0.0:2380 \\
-      --initial-cluster n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380,n3=http://10.0.0.3:2380
-      run one node of three; run the same on the other two with their names and addresses
-
--h lists the settings that most deployments give, and --help lists all.
-Each setting is taken from the first source that defines it: the flag, the environment
-(LOGRAFT_ and the flag in upper case: LOGRAFT_DATA_DIR), the TOML file named by
---config-file (the flags without dashes are its keys), the default. `lograft config`
-takes the same flags, and prints the result and where each value came from.
-Sizes may have the unit KiB, MiB or GiB; durations are written as 100ms, 5s or 1m.";
+/// The parsed command line.
+pub type Cli = Program<CliCommand>;
 
 /// A Raft-replicated key-value node, and its client
 #[derive(Debug, Parser)]
 #[command(name = "lograft", version)]
 #[command(subcommand_required = true, arg_required_else_help = true)]
 #[command(after_help = format!("{TOP_LEVEL_NOTES}\n\n{EXIT_CODES}"))]
-pub struct Cli {
+pub struct Program<S: Subcommand> {
     /// Color the help and the `serve` log: auto (on a terminal, unless NO_COLOR is set), always or never
     #[arg(
         long,
@@ -97,7 +60,7 @@ pub struct Cli {
     )]
     pub color: ColorChoice,
     #[command(subcommand)]
-    pub subcommand: CliCommand,
+    pub subcommand: S,
 }
 
 /// Ends the help of `command` and of all its subcommands with the exit codes.
@@ -140,7 +103,7 @@ pub fn parse(
 ) -> Result<Cli, clap::Error> {
     let arguments: Vec<OsString> = arguments.into_iter().map(Into::into).collect();
     // Laying out the help takes longer than most commands, and only an error shows it.
-    parse_with(with_early_flags(Cli::command()), &arguments)
+    parse_with(with_early_flags(groups::likely_group(&arguments)), &arguments)
         .or_else(|_| parse_with(command().color(color), &arguments))
 }
 
@@ -182,163 +145,6 @@ fn check_client_flags(command: &mut Command, matches: &ArgMatches) -> Result<(),
     }
     Ok(())
 }
-
-/// The subcommands.
-#[derive(Debug, Subcommand)]
-pub enum CliCommand {
-    /// Run a node
-    #[command(after_help = SERVE_EXAMPLES)]
-    Serve(ServeArgs),
-    /// Run a local cluster, one process per node, and print its events
-    Cluster(ClusterArgs),
-    /// Read a key: prints the key, then the value; nothing if the key does not exist
-    Get(GetArgs),
-    /// Set a key; prints OK once the write is durable on a majority
-    #[command(visible_alias = "put")]
-    Set(SetArgs),
-    /// Edit a value in $EDITOR; saves it only if the key has not changed meanwhile
-    Edit(EditArgs),
-    /// Delete a key or all keys with a prefix; prints the number deleted
-    #[command(visible_aliases = ["rm", "delete"])]
-    Del(DelArgs),
-    /// List keys, in bytewise order by default
-    #[command(visible_alias = "ls")]
-    List(ListArgs),
-    /// Print the time that a key has left, or renew its TTL
-    Ttl(TtlArgs),
-    /// Run a transaction: apply several operations atomically if the comparisons succeed
-    Txn(TxnArgs),
-    /// Write keys and values to stdout as JSON lines, JSON, YAML or an env file
-    Export(ExportArgs),
-    /// Load keys from an export, a configuration file, Consul, etcd or a backup
-    Import(ImportArgs),
-    /// Set, print, list or delete the JSON Schemas that the keys of prefixes must fit
-    #[command(subcommand, after_help = SCHEMA_NOTES)]
-    Schema(SchemaCommand),
-    /// Copy a key or a prefix
-    Cp(CopyArgs),
-    /// Move a key or a prefix
-    Mv(CopyArgs),
-    /// Watch keys: print each change, or run a command for it
-    Watch(WatchArgs),
-    /// List past changes of a key, a prefix or all keys, newest first
-    History(HistoryArgs),
-    /// Compare two prefixes, or the same keys at two revisions
-    Diff(DiffArgs),
-    /// Revert recent changes of a key or a prefix, or the changes of one revision
-    Undo(UndoArgs),
-    /// Discard the history before a revision, including deleted values
-    Compact(CompactArgs),
-    /// Grant, renew, list or revoke leases
-    #[command(subcommand, after_help = LEASE_NOTES)]
-    Lease(LeaseCommand),
-    /// Acquire a distributed lock, and run a command while holding it
-    #[command(mut_arg("command_timeout", |flag| flag.help(GIVE_UP)))]
-    Lock(LockArgs),
-    /// List locks and elections, each with its holders, age and waiters
-    Locks(LocksArgs),
-    /// Campaign in a leader election, or observe its leader
-    #[command(mut_arg("command_timeout", |flag| flag.help(GIVE_UP)))]
-    Elect(ElectArgs),
-    /// Keep a key in the store while a command runs, for service discovery
-    Register(RegisterArgs),
-    /// Show a one-line verdict, then the status of every endpoint
-    Status(StatusArgs),
-    /// Show whether every endpoint is ready and accepts writes
-    Health(HealthArgs),
-    /// Show the busiest keys, prefixes, users and clients
-    Top(TopArgs),
-    /// Show the largest prefixes and keys
-    Du(DuArgs),
-    /// Diagnose the cluster and a node's data directory and disk, and suggest fixes
-    Doctor(DoctorArgs),
-    /// Transfer leadership to another member; prints the new leader
-    MoveLeader(MoveLeaderArgs),
-    /// List, add, remove or replace members
-    #[command(subcommand, after_help = MEMBER_NOTES)]
-    Member(MemberCommand),
-    /// Show the members' versions and the next step of an upgrade, or finalize it
-    Upgrade(UpgradeArgs),
-    /// Benchmark the cluster; prints throughput and latencies
-    Bench(BenchArgs),
-    /// Make a node write a snapshot now; prints its index, key count and size
-    #[command(after_help = SNAPSHOT_NOTES)]
-    #[command(mut_arg("command_timeout", |flag| flag.help("Request timeout").default_value(LONG_TIMEOUT)))]
-    Snapshot(ClientArgs),
-    /// Download a backup of the cluster from a node
-    #[command(mut_arg("command_timeout", |flag| flag.help("Request timeout").default_value(LONG_TIMEOUT)))]
-    Backup(BackupArgs),
-    /// Show which times a continuous backup can restore
-    Backups(BackupsArgs),
-    /// Generate a key that encrypts backups
-    BackupKey(BackupKeyArgs),
-    /// Create a data directory for a new cluster from a backup
-    Restore(RestoreArgs),
-    /// Turn a survivor's data directory into a new one-member cluster, after the majority is lost
-    Recover(RecoverArgs),
-    /// Check the integrity of running nodes, a data directory or a backup
-    Verify(VerifyArgs),
-    /// Enable, disable or show authentication
-    #[command(subcommand, after_help = AUTH_NOTES)]
-    Auth(AuthCommand),
-    /// Print the user that the credentials belong to, and their permissions
-    Whoami(ClientArgs),
-    /// Manage roles and their permissions (RBAC)
-    #[command(subcommand, after_help = AUTH_NOTES)]
-    Role(RoleCommand),
-    /// Manage users
-    #[command(subcommand, after_help = AUTH_NOTES)]
-    User(UserCommand),
-    /// Create, list or revoke authentication tokens
-    #[command(subcommand, after_help = AUTH_NOTES)]
-    Token(TokenCommand),
-    /// Limit the requests and written bytes per second of a user or a client address
-    #[command(subcommand, after_help = LIMIT_NOTES)]
-    Limit(LimitCommand),
-    /// Generate TLS keys and certificates
-    #[command(subcommand, after_help = CERT_NOTES)]
-    Cert(CertCommand),
-    /// Run a Job of the Helm chart; not a stable interface
-    #[command(subcommand, hide = true)]
-    Chart(ChartCommand),
-    /// Print the log of a stopped node as JSON, one entry per line
-    Log(LogArgs),
-    /// Print the configuration that `serve` would use, with the source of each value
-    Config(ServeArgs),
-    /// Run a node with etcd's flags, ETCD_* variables or YAML file
-    Etcd {
-        /// etcd's flags; `lograft etcd --help` lists them
-        #[arg(allow_hyphen_values = true)]
-        flags: Vec<String>,
-    },
-    /// Print completions for a shell
-    #[command(after_help = COMPLETION_EXAMPLES)]
-    Completions {
-        /// Shell to generate completions for
-        shell: Shell,
-    },
-    /// Print a manual page
-    Man {
-        /// Subcommand to document, such as "serve" or "member add" [default: lograft itself]
-        subcommand: Vec<String>,
-    },
-    /// Print the version
-    Version,
-}
-
-/// Default timeout of `snapshot` and `backup`. Only a very slow disk needs this long to write a snapshot.
-const LONG_TIMEOUT: &str = "10m";
-
-const SNAPSHOT_NOTES: &str = "\
-The first endpoint that responds writes the snapshot, which contains all entries that it has applied.
---command-timeout defaults to 10 minutes, because a large state takes time to write. The node finishes the
-snapshot even if the command times out or is interrupted.";
-
-const COMPLETION_EXAMPLES: &str = "\
-Examples:
-  source <(lograft completions bash)
-  lograft completions zsh > ~/.zfunc/_lograft
-  lograft completions fish > ~/.config/fish/completions/lograft.fish";
 
 #[derive(Debug, Args)]
 pub struct LogArgs {
@@ -499,14 +305,14 @@ mod tests {
     }
 
     fn endpoints(cli: Cli) -> Vec<String> {
-        let CliCommand::Get(args) = cli.subcommand else { panic!("a get") };
+        let CliCommand::Keys(KeyCommand::Get(args)) = cli.subcommand else { panic!("a get") };
         args.client.endpoints.urls().iter().map(ToString::to_string).collect()
     }
 
     #[test]
     fn client_flags_may_come_before_the_subcommand() {
         let cli = read(&["--endpoints", "a:1", "-w", "json", "--command-timeout", "7s", "get", "k"]).unwrap();
-        let CliCommand::Get(args) = &cli.subcommand else { panic!("a get") };
+        let CliCommand::Keys(KeyCommand::Get(args)) = &cli.subcommand else { panic!("a get") };
         assert_eq!((args.client.write_out, args.client.timeout()), (Format::Json, Duration::from_secs(7)));
         assert_eq!(endpoints(cli), ["http://a:1"]);
         assert_eq!(endpoints(read(&["get", "k", "--endpoints", "b:2"]).unwrap()), ["http://b:2"]);
@@ -523,7 +329,8 @@ mod tests {
     #[test]
     fn member_subcommands_take_client_flags_anywhere() {
         let text = |arguments: &[&str]| {
-            let CliCommand::Member(args) = read(arguments).unwrap().subcommand else {
+            let CliCommand::Operate(OperateCommand::Member(args)) = read(arguments).unwrap().subcommand
+            else {
                 panic!("not of members")
             };
             let client = args.client();
@@ -567,8 +374,8 @@ mod tests {
     #[test]
     fn snapshot_and_backup_have_a_longer_default_timeout() {
         let timeout = |arguments: &[&str]| match read(arguments).unwrap().subcommand {
-            CliCommand::Snapshot(args) => args.timeout().as_secs(),
-            CliCommand::Backup(args) => args.client.timeout().as_secs(),
+            CliCommand::Operate(OperateCommand::Snapshot(args)) => args.timeout().as_secs(),
+            CliCommand::Operate(OperateCommand::Backup(args)) => args.client.timeout().as_secs(),
             other => panic!("{other:?}"),
         };
         assert_eq!(timeout(&["snapshot"]), 600);
@@ -579,23 +386,31 @@ mod tests {
 
     #[test]
     fn subcommands_have_common_aliases_and_help_takes_a_subcommand() {
-        assert!(matches!(read(&["put", "k", "v"]).unwrap().subcommand, CliCommand::Set(_)));
-        assert!(matches!(read(&["rm", "k"]).unwrap().subcommand, CliCommand::Del(_)));
+        assert!(matches!(read(&["put", "k", "v"]).unwrap().subcommand, CliCommand::Keys(KeyCommand::Set(_))));
+        assert!(matches!(read(&["rm", "k"]).unwrap().subcommand, CliCommand::Keys(KeyCommand::Del(_))));
         let help = read(&["help", "serve"]).unwrap_err();
         assert!(help.kind() == ErrorKind::DisplayHelp && help.to_string().contains("--data-dir"), "{help}");
     }
 
     #[test]
+    fn a_value_may_be_the_name_of_another_subcommand() {
+        for arguments in [&["ls", "status"][..], &["--token-file", "token", "list", "lock"]] {
+            let subcommand = read(arguments).unwrap().subcommand;
+            assert!(matches!(subcommand, CliCommand::Keys(KeyCommand::List(_))), "{subcommand:?}");
+        }
+    }
+
+    #[test]
     fn a_value_may_begin_with_a_dash_after_a_double_dash() {
         let cli = Cli::try_parse_from(["lograft", "set", "answer", "--", "-42"]).unwrap();
-        let CliCommand::Set(args) = cli.subcommand else { panic!("a set") };
+        let CliCommand::Keys(KeyCommand::Set(args)) = cli.subcommand else { panic!("a set") };
         assert_eq!(args.value.as_deref(), Some(OsStr::new("-42")));
     }
 
     #[test]
     fn endpoints_are_a_list() {
         let cli = Cli::try_parse_from(["lograft", "get", "k", "--endpoints", "a:1,http://b:2"]).unwrap();
-        let CliCommand::Get(args) = cli.subcommand else { panic!("a get") };
+        let CliCommand::Keys(KeyCommand::Get(args)) = cli.subcommand else { panic!("a get") };
         let shown: Vec<String> = args.client.endpoints.urls().iter().map(ToString::to_string).collect();
         assert_eq!(shown, ["http://a:1", "http://b:2"]);
     }

@@ -9,7 +9,10 @@ use clap::error::ErrorKind;
 
 use super::exit::one_line;
 use crate::cli::args::ClientArgs;
-use crate::cli::command_line::{self, CliCommand, ClusterArgs, ServeArgs};
+use crate::cli::command_line::{
+    self, AccessCommand, CliCommand, ClusterArgs, ConfigurationCommand, CoordinateCommand, KeyCommand,
+    ObserveCommand, OperateCommand, ServeArgs,
+};
 use lograft_config::{HttpUrl, Layers, ServerConfig};
 
 /// Fuzz target for the command line. Arguments are NUL-terminated, as in `/proc/PID/cmdline`.
@@ -33,56 +36,56 @@ pub fn arguments(bytes: &[u8]) -> &'static str {
     match cli.subcommand {
         CliCommand::Serve(args) | CliCommand::Config(args) => serve(&args),
         CliCommand::Cluster(args) => cluster(&args),
-        CliCommand::Get(args) => client(&args.client),
-        CliCommand::Set(args) => client(&args.client),
-        CliCommand::Edit(args) => client(&args.client),
-        CliCommand::Del(args) => client(&args.client),
-        CliCommand::List(args) => client(&args.client),
-        CliCommand::Status(args) => client(&args.client),
-        CliCommand::Health(args) => client(&args.targets.client),
-        CliCommand::Top(args) => client(&args.client),
-        CliCommand::Snapshot(args) => client(&args),
-        CliCommand::Bench(args) => {
+        CliCommand::Keys(KeyCommand::Get(args)) => client(&args.client),
+        CliCommand::Keys(KeyCommand::Set(args)) => client(&args.client),
+        CliCommand::Keys(KeyCommand::Edit(args)) => client(&args.client),
+        CliCommand::Keys(KeyCommand::Del(args)) => client(&args.client),
+        CliCommand::Keys(KeyCommand::List(args)) => client(&args.client),
+        CliCommand::Observe(ObserveCommand::Status(args)) => client(&args.client),
+        CliCommand::Observe(ObserveCommand::Health(args)) => client(&args.targets.client),
+        CliCommand::Observe(ObserveCommand::Top(args)) => client(&args.client),
+        CliCommand::Operate(OperateCommand::Snapshot(args)) => client(&args),
+        CliCommand::Observe(ObserveCommand::Bench(args)) => {
             super::observe::bench::check_plan(&args);
             client(&args.client)
         }
-        CliCommand::Member(subcommand) => client(subcommand.client()),
-        CliCommand::Upgrade(args) => client(&args.client),
-        CliCommand::MoveLeader(args) => client(&args.client),
-        CliCommand::Txn(args) => client(&args.client),
-        CliCommand::Export(args) => client(&args.client),
-        CliCommand::Import(args) => client(&args.client),
-        CliCommand::Du(args) => client(&args.client),
-        CliCommand::Cp(args) => client(&args.client),
-        CliCommand::Mv(args) => client(&args.client),
-        CliCommand::Ttl(args) => client(&args.client),
-        CliCommand::Whoami(args) => client(&args),
-        CliCommand::Watch(args) => client(&args.client),
-        CliCommand::History(args) => client(&args.client),
-        CliCommand::Diff(args) => client(&args.client),
-        CliCommand::Undo(args) => client(&args.client),
-        CliCommand::Compact(args) => client(&args.client),
-        CliCommand::Lease(subcommand) => client(subcommand.client()),
-        CliCommand::Lock(args) => client(&args.client),
-        CliCommand::Locks(args) => client(&args.client),
-        CliCommand::Register(args) => client(&args.client),
-        CliCommand::Elect(args) => client(&args.client),
-        CliCommand::Backup(args) => client(&args.client),
-        CliCommand::Restore(args) => settings(&args.settings.flags),
-        CliCommand::Auth(_)
-        | CliCommand::Role(_)
-        | CliCommand::User(_)
-        | CliCommand::Token(_)
-        | CliCommand::Schema(_)
-        | CliCommand::Limit(_) => "auth",
-        CliCommand::Log(_)
-        | CliCommand::Verify(_)
-        | CliCommand::Backups(_)
-        | CliCommand::BackupKey(_)
-        | CliCommand::Recover(_)
-        | CliCommand::Cert(_)
-        | CliCommand::Chart(_)
-        | CliCommand::Doctor(_) => "log",
+        CliCommand::Operate(OperateCommand::Member(subcommand)) => client(subcommand.client()),
+        CliCommand::Operate(OperateCommand::Upgrade(args)) => client(&args.client),
+        CliCommand::Operate(OperateCommand::MoveLeader(args)) => client(&args.client),
+        CliCommand::Keys(KeyCommand::Txn(args)) => client(&args.client),
+        CliCommand::Configuration(ConfigurationCommand::Export(args)) => client(&args.client),
+        CliCommand::Configuration(ConfigurationCommand::Import(args)) => client(&args.client),
+        CliCommand::Observe(ObserveCommand::Du(args)) => client(&args.client),
+        CliCommand::Configuration(ConfigurationCommand::Cp(args)) => client(&args.client),
+        CliCommand::Configuration(ConfigurationCommand::Mv(args)) => client(&args.client),
+        CliCommand::Keys(KeyCommand::Ttl(args)) => client(&args.client),
+        CliCommand::Access(AccessCommand::Whoami(args)) => client(&args),
+        CliCommand::Keys(KeyCommand::Watch(args)) => client(&args.client),
+        CliCommand::Configuration(ConfigurationCommand::History(args)) => client(&args.client),
+        CliCommand::Configuration(ConfigurationCommand::Diff(args)) => client(&args.client),
+        CliCommand::Configuration(ConfigurationCommand::Undo(args)) => client(&args.client),
+        CliCommand::Configuration(ConfigurationCommand::Compact(args)) => client(&args.client),
+        CliCommand::Coordinate(CoordinateCommand::Lease(subcommand)) => client(subcommand.client()),
+        CliCommand::Coordinate(CoordinateCommand::Lock(args)) => client(&args.client),
+        CliCommand::Coordinate(CoordinateCommand::Locks(args)) => client(&args.client),
+        CliCommand::Coordinate(CoordinateCommand::Register(args)) => client(&args.client),
+        CliCommand::Coordinate(CoordinateCommand::Elect(args)) => client(&args.client),
+        CliCommand::Operate(OperateCommand::Backup(args)) => client(&args.client),
+        CliCommand::Operate(OperateCommand::Restore(args)) => settings(&args.settings.flags),
+        CliCommand::Access(AccessCommand::Auth(_))
+        | CliCommand::Access(AccessCommand::Role(_))
+        | CliCommand::Access(AccessCommand::User(_))
+        | CliCommand::Access(AccessCommand::Token(_))
+        | CliCommand::Configuration(ConfigurationCommand::Schema(_))
+        | CliCommand::Access(AccessCommand::Limit(_)) => "auth",
+        CliCommand::Observe(ObserveCommand::Log(_))
+        | CliCommand::Operate(OperateCommand::Verify(_))
+        | CliCommand::Operate(OperateCommand::Backups(_))
+        | CliCommand::Operate(OperateCommand::BackupKey(_))
+        | CliCommand::Operate(OperateCommand::Recover(_))
+        | CliCommand::Access(AccessCommand::Cert(_))
+        | CliCommand::Operate(OperateCommand::Chart(_))
+        | CliCommand::Observe(ObserveCommand::Doctor(_)) => "log",
         CliCommand::Completions { .. }
         | CliCommand::Man { .. }
         | CliCommand::Version

@@ -342,11 +342,13 @@ mod tests {
     use clap::ColorChoice;
 
     use super::*;
-    use crate::cli::command_line::{CliCommand, parse};
+    use crate::cli::command_line::{CliCommand, ConfigurationCommand, parse};
 
     fn reverse(arguments: &[&str], revisions: &[u64], was_resumed: bool) -> Option<String> {
         let arguments = [&["lograft", "undo", "--endpoints=undo:1", "--revision=3"], arguments].concat();
-        let CliCommand::Undo(args) = parse(arguments, ColorChoice::Never).unwrap().subcommand else {
+        let CliCommand::Configuration(ConfigurationCommand::Undo(args)) =
+            parse(arguments, ColorChoice::Never).unwrap().subcommand
+        else {
             panic!("an undo")
         };
         let progress = Progress { revisions: revisions.to_vec(), was_resumed, ..Progress::default() };
@@ -381,7 +383,9 @@ mod tests {
     #[test]
     fn a_lost_deadline_fails_an_undo_that_has_restored_the_other_keys() {
         let arguments = ["lograft", "undo", "--revision=3"];
-        let CliCommand::Undo(args) = parse(arguments, ColorChoice::Never).unwrap().subcommand else {
+        let CliCommand::Configuration(ConfigurationCommand::Undo(args)) =
+            parse(arguments, ColorChoice::Never).unwrap().subcommand
+        else {
             panic!("an undo")
         };
         let key = |action: Action| v1::UndoKey { action: action.into(), ..Default::default() };

@@ -337,14 +337,15 @@ mod tests {
 
     #[tokio::test]
     async fn a_restart_fails_a_watch_whose_command_would_miss_deletions() {
-        use crate::cli::command_line::{CliCommand, parse};
+        use crate::cli::command_line::{CliCommand, KeyCommand, parse};
 
         let node = crate::Node::temporary().await.unwrap();
         let client = node.client();
         client.set("k", "v").await.unwrap();
         for (flag, fails) in [("--from=3", true), ("--initial", false), ("--debounce=1ms", false)] {
             let arguments = ["lograft", "watch", "--once", flag, "--", "true"];
-            let CliCommand::Watch(args) = parse(arguments, clap::ColorChoice::Never).unwrap().subcommand
+            let CliCommand::Keys(KeyCommand::Watch(args)) =
+                parse(arguments, clap::ColorChoice::Never).unwrap().subcommand
             else {
                 panic!("a watch")
             };

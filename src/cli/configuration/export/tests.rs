@@ -4,7 +4,7 @@ use clap::ColorChoice;
 
 use super::*;
 use crate::Node;
-use crate::cli::command_line::{CliCommand, parse};
+use crate::cli::command_line::{CliCommand, ConfigurationCommand, parse};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -57,7 +57,7 @@ async fn no_export_turns_a_key_with_a_lease_into_a_permanent_one() {
     let line: Value = serde_json::from_str(&jsonl_line(token, Some(*deadline_ms))).unwrap();
     assert!(line.get("value").is_none() && line["expiring"]["value"] == "v", "{line}");
 
-    let CliCommand::Export(args) =
+    let CliCommand::Configuration(ConfigurationCommand::Export(args)) =
         parse(["lograft", "export", "--format=json"], ColorChoice::Never).unwrap().subcommand
     else {
         panic!("an export")

@@ -10,13 +10,15 @@ use lograft_os::clock::unix_time_ms;
 
 use super::*;
 use crate::Node;
-use crate::cli::command_line::{CliCommand, parse};
+use crate::cli::command_line::{CliCommand, ConfigurationCommand, parse};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
 fn arguments(flags: &[&str]) -> ImportArgs {
     let arguments = [&["lograft", "import", "file", "--prefix=app/", "--yes"], flags].concat();
-    let CliCommand::Import(args) = parse(arguments, ColorChoice::Never).unwrap().subcommand else {
+    let CliCommand::Configuration(ConfigurationCommand::Import(args)) =
+        parse(arguments, ColorChoice::Never).unwrap().subcommand
+    else {
         panic!("an import")
     };
     args

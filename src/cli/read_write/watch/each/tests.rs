@@ -5,14 +5,15 @@ use clap::ColorChoice;
 use tempfile::NamedTempFile;
 
 use super::*;
-use crate::cli::command_line::{CliCommand, parse};
+use crate::cli::command_line::{CliCommand, KeyCommand, parse};
 
 /// A watch whose command appends each change to `log`, and fails for the value "bad".
 fn arguments(flags: &[&str], log: &Path) -> WatchArgs {
     let script = r#"read -r value; printf '%s ' "$LOGRAFT_WATCH_KEY=$value" >> "$0"; test "$value" != bad"#;
     let command = ["--", "/bin/sh", "-c", script, log.to_str().unwrap()];
     let arguments = [&["lograft", "watch"][..], flags, &command[..]].concat();
-    let CliCommand::Watch(args) = parse(arguments, ColorChoice::Never).unwrap().subcommand else {
+    let CliCommand::Keys(KeyCommand::Watch(args)) = parse(arguments, ColorChoice::Never).unwrap().subcommand
+    else {
         panic!("a watch")
     };
     args
