@@ -530,13 +530,16 @@ impl Node {
         requests.or(handover).or(self.applier.unfinished()).or(self.snapshots.unfinished())
     }
 
-    /// On an idle leader: the number of ticks until its next heartbeat, or its next lease timer; at least 1. The caller
-    /// may deliver that many ticks at once, unless another event arrives. Other nodes need each tick on time.
+    /// The number of ticks, at least 1, that the caller may deliver at once unless another event arrives. An idle leader
+    /// can wait for its next heartbeat or lease timer, and an idle follower for a few ticks. `None` if the node needs
+    /// each tick on time.
     pub fn idle_ticks(&self) -> Option<u32> {
-        let heartbeat_ticks = self.raft.ticks_until_heartbeat()?;
         if self.applied() < self.raft.last().index || self.unfinished().is_some() {
             return None;
         }
+        let Some(heartbeat_ticks) = self.raft.ticks_until_heartbeat() else {
+            return self.detector.idle_ticks(&self.config);
+        };
         let lease_ticks = self.lease_clock.next_due_in_ms(self.store()).map(|ms| ms / self.config.tick_ms);
         let lease_ticks = lease_ticks.and_then(|ticks| u32::try_from(ticks).ok()).unwrap_or(u32::MAX);
         Some(heartbeat_ticks.min(lease_ticks).max(1))

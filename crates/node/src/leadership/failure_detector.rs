@@ -79,6 +79,18 @@ impl FailureDetector {
         }
     }
 
+    /// The number of ticks that may arrive at once; `None` unless the leader is healthy, so that no suspicion is late.
+    ///
+    /// All of them count as silence, even if a heartbeat has arrived in between. So they span at most a third of the
+    /// heartbeat interval, and leave one tick of [`MAX_COALESCED_TICKS`] for a late timer.
+    pub(crate) fn idle_ticks(&self, config: &NodeConfig) -> Option<u32> {
+        let leader = self.leader.as_ref()?;
+        if leader.is_failing || leader.unreachable_ticks > 0 {
+            return None;
+        }
+        Some((config.raft.heartbeat_ticks / 3).clamp(1, MAX_COALESCED_TICKS - 1))
+    }
+
     /// Re-evaluates whether the current leader is suspected. Returns an input for the Raft core if that has changed.
     pub(crate) fn update(&mut self, raft: &Raft, config: &NodeConfig) -> Option<Input> {
         if let Some(former) = self.leader.take_if(|leader| leader.term != raft.term()) {

@@ -538,7 +538,7 @@ fn a_leader_that_skips_its_idle_ticks_expires_a_lease_at_the_same_time() {
 }
 
 #[test]
-fn only_a_leader_without_requests_skips_ticks() {
+fn a_node_with_requests_or_without_a_leader_skips_no_ticks() {
     assert_eq!(three_nodes().node.idle_ticks(), None);
     let mut bench = leader_of_three(60_000);
     assert!(bench.node.idle_ticks().is_some());

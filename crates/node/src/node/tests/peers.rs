@@ -320,6 +320,28 @@ fn a_leader_is_suspected_while_nothing_at_all_arrives_from_it() {
 }
 
 #[test]
+fn a_follower_that_skips_its_idle_ticks_suspects_a_silent_leader_at_the_same_time() {
+    let mut bench = three_nodes();
+    leads(&mut bench, N2, 1);
+    bench.persist();
+    assert_eq!(bench.node.idle_ticks(), Some(3));
+
+    let mut ticks = 0;
+    while bench.node.raft().leader().is_some() {
+        let count = bench.node.idle_ticks().unwrap_or(1);
+        bench.turn([Event::Ticks(count)]);
+        ticks += count;
+    }
+    assert_eq!(ticks, bench.node.config.leader_timeout_ticks());
+    assert_eq!(bench.node.idle_ticks(), None);
+
+    leads(&mut bench, N2, 1);
+    assert_eq!(bench.node.idle_ticks(), Some(3));
+    bench.ask(set("k", "v"));
+    assert_eq!(bench.node.idle_ticks(), None);
+}
+
+#[test]
 fn a_leader_whose_stream_broke_is_suspected_until_data_arrives() {
     let mut bench = three_nodes();
     leads(&mut bench, N2, 1);
