@@ -273,8 +273,9 @@ fn history_cases() -> Vec<Case> {
     let ranges = [&RANGES[..2], &["key:'k/key'"]].concat();
     let periods =
         ["from_revision:1 to_revision:1", "since_ms:1 to_revision:1", "since_time_ms:1 to_revision:1"];
-    let changes = ["", "values:true", "limit:1", "page_token:'0-2.1'", "serializable:true"];
-    let diffs = ["keys_only:true", "limit:1", "start_after:'k/b'", "serializable:true"];
+    let changes =
+        ["", "values:true", "limit:1", "page_token:'0-2.1'", "serializable:true", "large_page:true"];
+    let diffs = ["keys_only:true", "limit:1", "start_after:'k/b'", "serializable:true", "large_page:true"];
     let mut cases = Vec::new();
     let mut add = |method, parts: &[&[&str]]| {
         cases.extend(product(parts).iter().map(|request| case(method, request, READS)));
@@ -322,7 +323,7 @@ fn lease_cases() -> Vec<Case> {
         case("Lease/List", "", ANY_USER),
         case("Lease/Grant", "ttl_ms:3600000 id:9 lock:'job' lock_value:'v'", grants)
             .after(&[("Lease/Revoke", "id:9")]),
-        case("Lease/List", "start_after:7 limit:1 with_time_left:true", ANY_USER),
+        case("Lease/List", "start_after:7 limit:1 with_time_left:true large_page:true", ANY_USER),
         case("Lease/Locks", "prefix:'k' start_after:'k'", ANY_USER),
         case("Lease/ListTtls", "prefix:'k/' start:'k/a'", READS),
         case("Lease/KeyTtl", "key:'k/ttl'", READS).after(&[("Kv/Set", "key:'k/ttl' ttl_ms:3600000")]),

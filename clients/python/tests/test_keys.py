@@ -150,6 +150,20 @@ def test_history_lists_changes_newest_first(client):
     assert client.history("k", user="ann") == []
 
 
+def test_a_history_spans_pages(client):
+    names = [f"k{number:04}" for number in range(8000)]
+    for start in range(0, len(names), 100):
+        txn = client.txn()
+        for name in names[start : start + 100]:
+            txn.set(name, "")
+        txn.commit()
+    names.reverse()
+
+    assert keys(client.history("k", prefix=True)) == names
+    for limit in (1000, 1001, 2500):
+        assert keys(client.history("k", prefix=True, limit=limit)) == names[:limit]
+
+
 def test_update_calls_its_function_again_after_a_conflict(client, other):
     def append(old):
         if old is None:

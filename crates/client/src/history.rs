@@ -4,10 +4,8 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
 use crate::entry::owned;
+use crate::read::MAX_PAGE_KEYS;
 use crate::{Client, DeleteCause, Entry, Error, RawClient, v1};
-
-/// A page size that every server allows.
-const PAGE: usize = 100;
 
 impl Client {
     /// Lists the changes of a key that the history still has, newest first.
@@ -137,10 +135,10 @@ impl IntoFuture for History {
         async move {
             let mut changes = Vec::new();
             while changes.len() < self.limit {
-                self.request.limit = (self.limit - changes.len()).min(PAGE) as u32;
-                changes.extend(
-                    self.raw.changes_page(&mut self.request).await?.changes.into_iter().map(PastChange::from),
-                );
+                let left = self.limit - changes.len();
+                self.request.limit = if left <= MAX_PAGE_KEYS as usize { left as u32 } else { 0 };
+                let page = self.raw.changes_page(&mut self.request).await?;
+                changes.extend(page.changes.into_iter().take(left).map(PastChange::from));
                 if self.request.page_token.is_empty() {
                     break;
                 }

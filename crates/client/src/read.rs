@@ -11,7 +11,7 @@ use crate::entry::owned;
 use crate::{Client, Entry, Error, RawClient, v1};
 
 /// A node refuses a request for a larger page.
-const MAX_PAGE_KEYS: u32 = 1000;
+pub(crate) const MAX_PAGE_KEYS: u32 = 1000;
 
 impl Client {
     /// Reads a key; `None` if it does not exist. The result reflects every write acknowledged before the call.

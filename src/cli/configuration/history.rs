@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use super::import::{Exclusions, copy};
 use crate::cli::args::{ClientArgs, Format, parse_revision};
 use crate::cli::exit::{Code, Failure, print_stderr};
-use crate::cli::read_write::keys::{SMALL_PAGE, Target, bytes, not_empty};
+use crate::cli::read_write::keys::{Target, bytes, not_empty};
 use crate::cli::render::history as render;
 use crate::cli::render::history::{ChangeLines, Detail};
 use crate::cli::subcommands::{INTERRUPTED_WRITE, client_endpoint, raw_client, run};
@@ -20,6 +20,7 @@ use crate::cli::terminal::output;
 use crate::cli::terminal::output::quoted_bytes;
 use lograft_client::{Error, Options, RawClient, Reason, v1};
 use lograft_config::{parse_duration, parse_size};
+use lograft_node::config::limits::MAX_LIST_KEYS;
 use lograft_os::clock::unix_time_ms;
 
 /// How long `history keep` waits for a member's snapshot by default, as `lograft snapshot` does.
@@ -360,7 +361,7 @@ fn changes(args: &HistoryArgs) -> Result<(), Failure> {
         let mut left = args.limit;
         let mut is_empty = true;
         loop {
-            request.limit = left.min(SMALL_PAGE) as u32;
+            request.limit = left.min(MAX_LIST_KEYS.into()) as u32;
             let mut page = match client.changes_page(&mut request).await {
                 Ok(page) => page,
                 // List the changes that remain, and apply the start time here.

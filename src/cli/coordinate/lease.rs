@@ -148,7 +148,7 @@ async fn keep_alive(client: &RawClient, id: u64, once: bool, format: Format) -> 
 
 /// Fetches all pages of the lease list, ordered by ID.
 async fn all_leases(client: &Client) -> Result<v1::LeaseListResponse, Error> {
-    let first = v1::LeaseListRequest { with_time_left: true, ..Default::default() };
+    let first = v1::LeaseListRequest { with_time_left: true, large_page: true, ..Default::default() };
     let mut whole = client.raw().leases(first).await?;
     while whole.more {
         let start_after = whole.leases.last().map_or(0, |last| last.id);

@@ -21,6 +21,7 @@ use lograft_client::v1::list_request::Sort;
 use lograft_client::v1::op::Op;
 use lograft_client::v1::op_result::Result as OpResult;
 use lograft_client::{Client, Error, v1};
+use lograft_node::config::limits::MAX_LIST_KEYS;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -202,9 +203,6 @@ impl From<SortBy> for Sort {
         }
     }
 }
-
-/// A page size that every server allows: its limit is far higher.
-pub const SMALL_PAGE: u64 = 100;
 
 /// The keys that an argument and `--prefix` select together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -427,7 +425,7 @@ pub(crate) async fn print_list(
     let mut count = 0;
     let incomplete = loop {
         // 0 asks for as many keys as the server returns at once. The number left may exceed the server's limit.
-        request.limit = if (1..=SMALL_PAGE).contains(&left) { left as u32 } else { 0 };
+        request.limit = if left <= MAX_LIST_KEYS.into() { left as u32 } else { 0 };
         let mut page = client.raw().list_page(&mut request).await?;
         let can_continue = page.more && !page.kvs.is_empty();
         if limit > 0 {

@@ -183,7 +183,7 @@ pub(super) const SEARCH: Operation = json("search", "Find keys by a part of thei
 pub(super) const CHANGES: Operation =
     json("listChanges", "List past changes, newest first", "ChangesResponse").request(
         "ChangesRequest",
-        selection!("limit", "values", "page_token", "user", "no_locks", "serializable"),
+        selection!("limit", "values", "page_token", "user", "no_locks", "serializable", "large_page"),
     );
 
 pub(super) const HISTORY_STATUS: Operation =
@@ -201,8 +201,10 @@ pub(super) const COMPACT: Operation =
         .required(&["revision"]);
 
 pub(super) const DIFF: Operation =
-    json("diff", "List the keys that differ between two revisions", "DiffResponse")
-        .request("DiffRequest", selection!("limit", "keys_only", "start_after", "serializable"));
+    json("diff", "List the keys that differ between two revisions", "DiffResponse").request(
+        "DiffRequest",
+        selection!("limit", "keys_only", "start_after", "serializable", "large_page"),
+    );
 
 pub(super) const UNDO: Operation =
     Operation::new("undo", "Revert the changes of a period", Reply::Events("UndoResponse"))
@@ -210,7 +212,7 @@ pub(super) const UNDO: Operation =
         .metered(Metering::MultiWrite);
 
 pub(super) const LEASES: Operation = json("listLeases", "List leases", "LeaseListResponse")
-    .request("LeaseListRequest", &["start_after", "limit", "with_time_left"]);
+    .request("LeaseListRequest", &["start_after", "limit", "with_time_left", "large_page"]);
 
 pub(super) const GRANT: Operation = json("grantLease", "Grant a lease", "GrantResponse")
     .request("GrantRequest", &["ttl_ms", "id", "name", "lock", "lock_value"])

@@ -166,6 +166,8 @@ impl Client {
         list(ListRequest) -> v1::ListResponse;
         txn(TxnRequest) -> v1::TxnResponse;
         watch(WatchRequest) -> Stream<v1::WatchResponse>;
+        changes(ChangesRequest) -> v1::ChangesResponse;
+        diff(DiffRequest) -> v1::DiffResponse;
         undo(UndoRequest) -> Stream<v1::UndoResponse>;
         grant(GrantRequest) -> v1::GrantResponse;
         revoke(RevokeRequest) -> v1::RevokeResponse;

@@ -33,6 +33,18 @@ async fn a_large_page_is_limited_only_by_its_size() {
         let page = api.list(list).await.unwrap();
         assert_eq!((page.kvs.len(), page.more), (keys, keys < 10_001));
     }
+
+    // Changes are larger than keys, so a page ends before the last one.
+    for (large_page, limit, items) in [(false, 0, 1000..=1000), (true, 0, 5000..=7000), (true, 5, 5..=5)] {
+        let changes =
+            api.changes(v1::ChangesRequest { large_page, limit, ..Default::default() }).await.unwrap();
+        assert!(items.contains(&changes.changes.len()), "{} changes", changes.changes.len());
+        assert_ne!(changes.next_page_token, "");
+
+        let diff = v1::DiffRequest { from_revision: revision, large_page, limit, ..Default::default() };
+        let diff = api.diff(diff).await.unwrap();
+        assert!(items.contains(&diff.diffs.len()) && diff.more, "{} keys", diff.diffs.len());
+    }
 }
 
 #[tokio::test]

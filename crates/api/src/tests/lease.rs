@@ -96,13 +96,26 @@ async fn leases_are_listed_page_by_page() {
     assert!(all.iter().all(|lease| lease.granted_s > 1_700_000_000), "{all:?}");
     let page = async |start_after, limit| {
         let list =
-            api.leases(v1::LeaseListRequest { start_after, limit, with_time_left: false }).await.unwrap();
+            api.leases(v1::LeaseListRequest { start_after, limit, ..Default::default() }).await.unwrap();
         (list.leases.iter().map(|lease| lease.id).collect::<Vec<_>>(), list.more)
     };
     assert_eq!(page(0, 2).await, (vec![3, 7], true));
     assert_eq!(page(7, 2).await, (vec![9], false));
     let refused = invalid(api.leases(v1::LeaseListRequest { limit: 1001, ..Default::default() }).await);
     assert_eq!(refused, "the requested limit is 1001 leases, the maximum is 1000");
+}
+
+#[tokio::test]
+async fn a_large_page_has_more_than_a_thousand_leases() {
+    let api = Client::new();
+    for id in 1..=1001 {
+        api.grant(grant(id)).await.unwrap();
+    }
+    for (large_page, limit, leases) in [(false, 0, 1000), (true, 0, 1001), (true, 5, 5)] {
+        let page =
+            api.leases(v1::LeaseListRequest { large_page, limit, ..Default::default() }).await.unwrap();
+        assert_eq!((page.leases.len(), page.more), (leases, leases < 1001));
+    }
 }
 
 #[tokio::test]

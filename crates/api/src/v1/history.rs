@@ -25,6 +25,7 @@ impl Call {
             since: since(list.from_revision, list.since_ms, list.since_time_ms)?,
             to: optional_revision(list.to_revision),
             limit: list.limit,
+            is_large: list.large_page,
             values: list.values,
             token: page_token(&list.page_token)?,
             user: Some(list.user).filter(|user| !user.is_empty()),
@@ -56,7 +57,7 @@ impl Call {
         })?;
         let to = optional_revision(diff.to_revision);
         let keys_only = diff.keys_only;
-        let request = Diff { range, since, to, limit: diff.limit, keys_only };
+        let request = Diff { range, since, to, limit: diff.limit, is_large: diff.large_page, keys_only };
         let Reply { header: reply_header, value: page } =
             self.service().diff(&self.context, request, consistency(diff.serializable)).await?;
         let size_bytes = page.size_bytes;

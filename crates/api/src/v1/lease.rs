@@ -98,8 +98,9 @@ impl Call {
     }
 
     pub(crate) async fn leases(self, list: v1::LeaseListRequest) -> Result<v1::LeaseListResponse, Error> {
+        let start_after = LeaseId::new(list.start_after);
         let mut reply =
-            self.service().leases(&self.context, LeaseId::new(list.start_after), list.limit as usize).await?;
+            self.service().leases(&self.context, start_after, list.limit as usize, list.large_page).await?;
         let mut times = Vec::new();
         if list.with_time_left {
             let leases: Vec<_> = reply.value.items.iter().map(|lease| lease.id).collect();

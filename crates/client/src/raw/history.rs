@@ -42,6 +42,7 @@ impl RawClient {
             .read_page("/lograft.v1.History/Changes", changes, |changes| &mut changes.serializable)
             .await?;
         changes.page_token.clone_from(&page.next_page_token);
+        changes.large_page = true;
         Ok(page)
     }
 
@@ -57,6 +58,7 @@ impl RawClient {
         diff.to_revision = page.to_revision;
         diff.since_ms = 0;
         diff.since_time_ms = 0;
+        diff.large_page = true;
         if let Some(last) = page.diffs.last() {
             diff.start_after.clear();
             diff.start_after_bytes = Bytes::copy_from_slice(last.raw_key());

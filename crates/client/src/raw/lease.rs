@@ -47,7 +47,7 @@ impl RawClient {
             return Ok(());
         }
         match self
-            .leases(v1::LeaseListRequest { start_after: u64::MAX, limit: 1, with_time_left: false })
+            .leases(v1::LeaseListRequest { start_after: u64::MAX, limit: 1, ..Default::default() })
             .await
         {
             Err(error) if error.is_transient() => Err(error),

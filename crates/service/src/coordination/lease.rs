@@ -20,7 +20,7 @@ use crate::node_client::read::View;
 use crate::offload::{KEY_BYTES, is_large, offload};
 use crate::{Error, Reply, RequestContext, Service, validate};
 
-/// The maximum number of leases, or of attached keys, in one response.
+/// The maximum number of leases, or of attached keys, in an ordinary page.
 const MAX_LISTED: usize = 1000;
 
 /// The maximum size of one entry in a list of leases: its name, its owner and three numbers.
@@ -239,7 +239,7 @@ impl Service {
     }
 
     /// Lists one page of the leases with ids above `start_after`. Operators see every user's leases. A limit of 0 means
-    /// 1,000.
+    /// 1,000, or as many as fit into a page that `is_large`.
     ///
     /// # Errors
     /// Fails if the limit is above 1,000, the client is not authenticated, or no leader responds in time.
@@ -248,8 +248,10 @@ impl Service {
         context: &RequestContext,
         start_after: LeaseId,
         limit: usize,
+        is_large: bool,
     ) -> Result<Reply<Listed<LeaseInfo>>, Error> {
         let limit = match limit {
+            0 if is_large && !self.lacks_memory() => MAX_LIST_BYTES / LEASE_INFO_BYTES,
             0 => MAX_LISTED,
             1..=MAX_LISTED => limit,
             _ => {

@@ -49,6 +49,8 @@ pub struct Changes {
     pub to: Option<Revision>,
     /// The maximum number of changes; 0 for the server's limit.
     pub limit: u32,
+    /// Whether only its size limits a page without a `limit`.
+    pub is_large: bool,
     /// Whether the caller will send the values, which then count towards the size of the page.
     pub values: bool,
     /// Continue an earlier list. Overrides `since` and `to`.
@@ -93,6 +95,8 @@ pub struct Diff {
     pub to: Option<Revision>,
     /// The maximum number of keys; 0 for the server's limit.
     pub limit: u32,
+    /// Whether only its size limits a page without a `limit`.
+    pub is_large: bool,
     /// Whether the caller omits the values. Otherwise a dropped value fails the request.
     pub keys_only: bool,
 }
@@ -287,8 +291,8 @@ impl Service {
         request: Changes,
         consistency: Consistency,
     ) -> Result<Reply<ChangesPage>, Error> {
-        let Changes { range, since, to, limit, values, token, user, no_locks } = request;
-        let size = self.page_size(&range, limit, values)?;
+        let Changes { range, since, to, limit, is_large, values, token, user, no_locks } = request;
+        let size = self.page_size(&range, limit, is_large, values)?;
         let mut view = self.scan(context, Permission::Read(&range), consistency).await?;
         let after = |to: Revision| ChangePosition { revision: to, op: u32::MAX };
         let (from, end) = match (token, since) {
@@ -339,8 +343,8 @@ impl Service {
         request: Diff,
         consistency: Consistency,
     ) -> Result<Reply<DiffPage>, Error> {
-        let Diff { range, since, to, limit, keys_only } = request;
-        let size = self.page_size(&range, limit, !keys_only)?;
+        let Diff { range, since, to, limit, is_large, keys_only } = request;
+        let size = self.page_size(&range, limit, is_large, !keys_only)?;
         let mut view = self.scan(context, Permission::Read(&range), consistency).await?;
         let (from, to) = view.period(context, since, to).await?;
         view.narrow(from, to);
@@ -448,9 +452,18 @@ impl Service {
     }
 
     /// Validates a request for a page of changes or diffs, and returns the limits of the page.
-    fn page_size(&self, range: &KeyRange, limit: u32, values: bool) -> Result<PageSize, Error> {
+    fn page_size(
+        &self,
+        range: &KeyRange,
+        limit: u32,
+        is_large: bool,
+        values: bool,
+    ) -> Result<PageSize, Error> {
         validate::range(range, self.limits())?;
-        let limit = validate::list_limit(limit.into())? as usize;
+        let limit = match limit {
+            0 if is_large && !self.lacks_memory() => usize::MAX,
+            _ => validate::list_limit(limit.into())? as usize,
+        };
         Ok(PageSize { limit, max_bytes: MAX_LIST_BYTES, values })
     }
 }
