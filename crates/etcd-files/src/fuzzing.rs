@@ -32,8 +32,6 @@ impl ReadFile for InMemory {
     fn sync_and_drop_cache(&self) -> io::Result<()> {
         Ok(())
     }
-
-    fn read_ahead(&self) {}
 }
 
 /// A snapshot of etcd. The checksums of its meta pages are repaired first, assuming the smallest page size, so that

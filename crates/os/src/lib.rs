@@ -305,8 +305,13 @@ pub trait ReadFile: Debug + Send + Sync + 'static {
     /// Fails on any I/O error.
     fn sync_and_drop_cache(&self) -> io::Result<()>;
 
-    /// Asks the kernel to start reading the whole file, so that later reads wait less. This is only a hint.
-    fn read_ahead(&self);
+    /// Reads the whole file into the page cache, so that later reads do not wait for the disk.
+    ///
+    /// # Errors
+    /// Fails if a part of the file cannot be read.
+    fn read_ahead(&self) -> io::Result<()> {
+        Ok(())
+    }
 
     /// Stops the kernel from reading ahead by itself. It does so in large folios, and the flush of a small write to one
     /// of them writes the whole folio. This is only a hint.

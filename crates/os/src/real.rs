@@ -399,8 +399,15 @@ impl ReadFile for RealFile {
         platform::drop_cache(&self.0)
     }
 
-    fn read_ahead(&self) {
-        platform::read_ahead(&self.0);
+    fn read_ahead(&self) -> io::Result<()> {
+        // A hint would not do: Linux reads only the first few megabytes that it is asked for.
+        let size_bytes = self.size_bytes()?;
+        let mut buffer = vec![0; 256 << 10];
+        for offset in (0..size_bytes).step_by(buffer.len()) {
+            let count = (size_bytes - offset).min(buffer.len() as u64) as usize;
+            self.read_at(offset, &mut buffer[..count])?;
+        }
+        Ok(())
     }
 
     fn disable_read_ahead(&self) {
@@ -413,12 +420,7 @@ impl ReadFile for RealFile {
 
     fn view(&self) -> Option<crate::FileView> {
         // Through the mapping, a bad sector would end the process.
-        let size_bytes = self.size_bytes().ok()?;
-        let mut buffer = vec![0; 256 << 10];
-        for offset in (0..size_bytes).step_by(buffer.len()) {
-            let count = (size_bytes - offset).min(buffer.len() as u64) as usize;
-            self.read_at(offset, &mut buffer[..count]).ok()?;
-        }
+        self.read_ahead().ok()?;
         crate::FileView::new(&self.0).ok()
     }
 }

@@ -16,6 +16,7 @@
 //! The state is in memory already, and the log may be far larger. So large segments are mapped, and few payloads are
 //! kept.
 
+use std::io;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -48,6 +49,9 @@ pub(super) const MAX_COPIED_BYTES: u64 = 8 << 20;
 
 /// The size of the records whose entries recovery keeps. The node reads the others again when it applies them.
 const MAX_REPLAY_BYTES: u64 = 4 << 20;
+
+/// The size of one read of a prepared segment.
+const BLANK_CHECK_BYTES: u64 = 1 << 20;
 
 /// A torn write at the end of the log that recovery truncates.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -146,22 +150,16 @@ struct Probe {
 /// A segment up to the end of its start record: enough to see whether it was started.
 const HEAD_BYTES: u64 = FIRST_RECORD + record_size_bytes(START_PAYLOAD_BYTES);
 
-/// Flushes the segments in `dir`, drops their cached pages, and starts read-ahead.
+/// Flushes the segments in `dir`, and drops their cached pages.
 pub(super) fn refresh<O: Os>(os: &O, dir: &Path) -> Result<(), LogError> {
     let path = summary_path(dir);
     if os.exists(&path) {
         os.open(&path).and_then(|file| file.sync_and_drop_cache()).map_err(LogError::io("flush", &path))?;
     }
-    let ids = segment_ids(os, dir)?;
-    let newest = ids.last().copied();
-    for id in ids {
+    for id in segment_ids(os, dir)? {
         let path = segment_path(dir, id);
         let file = os.open(&path).map_err(LogError::io("open", &path))?;
         file.sync_and_drop_cache().map_err(LogError::io("flush", &path))?;
-        // The newest segment is usually only prepared, so it gets no read-ahead.
-        if Some(id) != newest {
-            file.read_ahead();
-        }
     }
     Ok(())
 }
@@ -391,18 +389,42 @@ impl<F> Image<F> {
 fn probe<O: Os>(os: &O, dir: &Path, id: u64, identity: Identity) -> Result<Probe, LogError> {
     let mut image = load_as(os, dir, id, Some(identity), Reading::Head)?;
     if image.start().is_none() {
+        if is_blank(os, &image).map_err(LogError::io("read", &image.path))? {
+            return Ok(Probe {
+                header: image.header,
+                begin: Begin::Blank,
+                start: None,
+                proof: false,
+                rest: None,
+            });
+        }
         image = load_as(os, dir, id, Some(identity), Reading::View)?;
     }
     let start = image.start().map(|(start, ..)| start);
-    let begin = match start {
-        Some(_) => Begin::Started,
-        None if image.is_zero_from(FIRST_RECORD) => Begin::Blank,
-        None => Begin::Broken,
-    };
-    let is_broken = begin == Begin::Broken;
+    let is_broken = start.is_none();
+    let begin = if is_broken { Begin::Broken } else { Begin::Started };
     let proof = is_broken && image.proves(FIRST_RECORD);
     let rest = is_broken.then(|| image.cut_at(FIRST_RECORD));
     Ok(Probe { header: image.header, begin, start, proof, rest })
+}
+
+/// Whether a segment has only zeros after its header. Filling the page cache with them would take longer than the check.
+fn is_blank<O: Os>(os: &O, head: &Image<O::File>) -> io::Result<bool> {
+    if !head.is_zero_from(FIRST_RECORD) {
+        return Ok(false);
+    }
+
+    let file = os.open_uncached(&head.path)?;
+    let size_bytes = head.header.size_bytes;
+    let mut buffer = vec![0; size_bytes.min(BLANK_CHECK_BYTES) as usize];
+    for offset in (FIRST_RECORD..size_bytes).step_by(buffer.len()) {
+        let part = &mut buffer[..(size_bytes - offset).min(BLANK_CHECK_BYTES) as usize];
+        file.read_at(offset, part)?;
+        if !is_zero(part) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Reads the records of a started segment. The snapshot holds the entries up to `covered`.

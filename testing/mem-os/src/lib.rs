@@ -654,8 +654,6 @@ impl ReadFile for MemFile {
         disk.files[self.file].drop_cache();
         Ok(())
     }
-
-    fn read_ahead(&self) {}
 }
 
 #[cfg(test)]

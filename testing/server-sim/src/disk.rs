@@ -122,8 +122,6 @@ impl ReadFile for Slow<MemFile> {
         self.disks.wait_for_flush();
         self.file.sync_and_drop_cache()
     }
-
-    fn read_ahead(&self) {}
 }
 
 impl Os for Disks {

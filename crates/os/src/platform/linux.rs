@@ -52,10 +52,6 @@ pub(crate) fn start_writeback(file: &File) {
     unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE) };
 }
 
-pub(crate) fn read_ahead(file: &File) {
-    let _ = fadvise(file, 0, None, Advice::WillNeed);
-}
-
 pub(crate) fn disable_read_ahead(file: &File) {
     let _ = fadvise(file, 0, None, Advice::Random);
 }

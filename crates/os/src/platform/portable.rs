@@ -36,8 +36,6 @@ pub(crate) fn drop_cache(_: &File) -> io::Result<()> {
     Ok(())
 }
 
-pub(crate) fn read_ahead(_: &File) {}
-
 pub(crate) fn disable_read_ahead(_: &File) {}
 
 pub(crate) fn start_writeback(_: &File) {}

@@ -1,15 +1,18 @@
 //! Locks a data directory, checks that this node may start from it, and loads it.
 
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
 
 use lograft_actor::snapshot_files::{SnapshotFiles, load_threads};
 use lograft_config::{ConfigError, ServerConfig, StoredIdentity};
 use lograft_node::StartState;
 use lograft_node::space::budget::Budget;
+use lograft_os::host::is_simulated;
 use lograft_runtime::tasks::blocking;
 use lograft_storage::snapshot::{self, SnapshotError, SnapshotFile};
 use lograft_storage::{
-    Directory, DirectoryState, HostOs, Log, LogOptions, Meta, RecoveredLog, Retirement, STOP_FILE,
+    Directory, DirectoryState, FreshLog, HostOs, Log, LogOptions, Meta, RecoveredLog, Retirement, STOP_FILE,
 };
 use lograft_types::LogIndex;
 use lograft_types::file::check_symlinks;
@@ -180,9 +183,12 @@ fn load_unchanged(
     let identity = meta.identity();
     directory.check_log()?;
     let files = SnapshotFiles::new(directory.path(), identity.cluster);
-    // Read the log from disk in the background while the CPU loads the snapshot.
     let fresh = Log::refresh(HostOs, directory.path());
-    let mut start_state = files.open(&meta.members, budget, progress)?;
+    let load_snapshot = || files.open(&meta.members, budget, progress);
+    let mut start_state = match &fresh {
+        Ok(fresh) if !is_simulated() => while_reading_ahead(fresh, load_snapshot)?,
+        Ok(_) | Err(_) => load_snapshot()?,
+    };
     start_state.membership = start_state.membership.with_initial_members(&meta.initial_members);
     let (log, recovered) = fresh?.open(identity, options, start_state.last())?;
     directory.log_begun()?;
@@ -204,4 +210,15 @@ fn load_unchanged(
     );
     let skipped = files.quarantine_skipped(&start_state);
     Ok(OpenDirectory { files, start_state, log, recovered, skipped })
+}
+
+/// Reads the log from disk on another thread, for as long as `work` runs.
+fn while_reading_ahead<T>(log: &FreshLog<HostOs>, work: impl FnOnce() -> T) -> T {
+    let is_working = AtomicBool::new(true);
+    thread::scope(|scope| {
+        scope.spawn(|| log.read_ahead(|| is_working.load(Ordering::Relaxed)));
+        let result = work();
+        is_working.store(false, Ordering::Relaxed);
+        result
+    })
 }

@@ -45,8 +45,8 @@ pub struct RecoveredLog {
 }
 
 impl<O: Os> Log<O> {
-    /// Flushes the log in `dir` and drops its cached pages, so that later reads come from the disk. Also starts
-    /// read-ahead, which overlaps with loading the snapshot. The log need not exist yet. Changes nothing.
+    /// Flushes the log in `dir` and drops its cached pages, so that later reads come from the disk. The log need
+    /// not exist yet. Changes nothing.
     ///
     /// The directory must be locked for this process ([`super::super::Directory`]).
     ///
@@ -338,6 +338,16 @@ pub struct FreshLog<O: Os> {
 }
 
 impl<O: Os> FreshLog<O> {
+    /// Reads segments into the page cache while that `is_wanted`. Ignores errors, because [`Self::open`] reports them.
+    pub fn read_ahead(&self, is_wanted: impl Fn() -> bool) {
+        let mut ids = recovery::segment_ids(&self.os, &self.dir).unwrap_or_default();
+        // The newest segment is usually only prepared.
+        ids.pop();
+        for id in ids.into_iter().take_while(|_| is_wanted()) {
+            let _ = self.os.open(&segment_path(&self.dir, id)).and_then(|file| file.read_ahead());
+        }
+    }
+
     /// Opens or creates the log. All recovered data is durable on return. Truncates a torn tail and completes an
     /// interrupted snapshot install. A rejected log is not changed. `snapshot` is the snapshot's last included entry,
     /// or the origin if there is no snapshot.

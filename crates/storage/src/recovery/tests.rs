@@ -6,7 +6,7 @@ use lograft_types::{EntryId, EntryKind, LogWrite, MAX_COUNTER, Term, WriteSeq};
 use super::*;
 use crate::segment::segment_path;
 use crate::testing::{IDENTITY, dir, entries, entry, hard_state, open, try_open, write};
-use crate::{Log, RecoveredLog};
+use crate::{Log, RealOs, RecoveredLog};
 
 /// A log of two segments, with its tail proved by a sync marker. The summary is older, and proves nothing.
 fn two_segments(letter: u8) -> MemOs {
@@ -367,5 +367,25 @@ fn a_single_byte_anywhere_makes_a_range_nonzero() {
         bytes[at] = 1;
         assert!(!is_zero(&bytes), "byte {at}");
         bytes[at] = 0;
+    }
+}
+
+#[test]
+fn a_stray_byte_anywhere_in_a_large_prepared_segment_is_found() {
+    let directory = tempfile::tempdir().unwrap();
+    let size_bytes = 2 * BLANK_CHECK_BYTES + 3 * FIRST_RECORD;
+    let mut blank = SegmentHeader::new(IDENTITY, 1, size_bytes).encode().to_vec();
+    blank.resize(size_bytes as usize, 0);
+    let begin = |bytes: &[u8]| {
+        std::fs::write(segment_path(directory.path(), 1), bytes).unwrap();
+        probe(&RealOs, directory.path(), 1, IDENTITY).unwrap().begin
+    };
+
+    assert_eq!(begin(&blank), Begin::Blank);
+    let second_read = FIRST_RECORD + BLANK_CHECK_BYTES;
+    for offset in [FIRST_RECORD, HEAD_BYTES, second_read - 1, second_read, size_bytes - 1] {
+        let mut bytes = blank.clone();
+        bytes[offset as usize] = 1;
+        assert_eq!(begin(&bytes), Begin::Broken, "byte {offset}");
     }
 }
