@@ -361,6 +361,7 @@ fn changes(args: &HistoryArgs) -> Result<(), Failure> {
         let mut left = args.limit;
         let mut is_empty = true;
         loop {
+            // A larger page could not be cut to the limit, because its token would skip the rest.
             request.limit = left.min(MAX_LIST_KEYS.into()) as u32;
             let mut page = match client.changes_page(&mut request).await {
                 Ok(page) => page,

@@ -33,7 +33,7 @@ impl RawClient {
     }
 
     /// Reads one page of past changes, newest first, and advances `changes` to the next page. Call it again while the
-    /// response has a `next_page_token`.
+    /// response has a `next_page_token`. Without a `limit`, the pages after the first are large.
     ///
     /// # Errors
     /// See [`Error`].
@@ -47,7 +47,8 @@ impl RawClient {
     }
 
     /// Reads one page of the keys that differ between two revisions, and advances `diff` to the next page. Call it
-    /// again while the response has `more`. All pages compare the same two revisions.
+    /// again while the response has `more`. All pages compare the same two revisions. Without a `limit`, those
+    /// after the first are large.
     ///
     /// # Errors
     /// See [`Error`].

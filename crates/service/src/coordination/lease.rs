@@ -23,8 +23,8 @@ use crate::{Error, Reply, RequestContext, Service, validate};
 /// The maximum number of leases, or of attached keys, in an ordinary page.
 const MAX_LISTED: usize = 1000;
 
-/// The maximum size of one entry in a list of leases: its name, its owner and three numbers.
-const LEASE_INFO_BYTES: usize = MAX_LEASE_NAME_BYTES + 128;
+/// The maximum size of one entry in a list of leases: its name, its owner and five numbers.
+const LEASE_INFO_BYTES: usize = MAX_LEASE_NAME_BYTES + validate::MAX_AUTH_NAME_BYTES + 128;
 
 /// The maximum size of one entry in a list of lease ids, as JSON.
 const LEASE_ID_BYTES: usize = 32;
@@ -239,7 +239,7 @@ impl Service {
     }
 
     /// Lists one page of the leases with ids above `start_after`. Operators see every user's leases. A limit of 0 means
-    /// 1,000, or as many as fit into a page that `is_large`.
+    /// 1,000, or with `large_page` as many as certainly fit into [`MAX_LIST_BYTES`].
     ///
     /// # Errors
     /// Fails if the limit is above 1,000, the client is not authenticated, or no leader responds in time.
@@ -248,10 +248,10 @@ impl Service {
         context: &RequestContext,
         start_after: LeaseId,
         limit: usize,
-        is_large: bool,
+        large_page: bool,
     ) -> Result<Reply<Listed<LeaseInfo>>, Error> {
         let limit = match limit {
-            0 if is_large && !self.lacks_memory() => MAX_LIST_BYTES / LEASE_INFO_BYTES,
+            0 if large_page && !self.lacks_memory() => MAX_LIST_BYTES / LEASE_INFO_BYTES,
             0 => MAX_LISTED,
             1..=MAX_LISTED => limit,
             _ => {
