@@ -69,8 +69,8 @@ Examples:
   lograft completions zsh > ~/.zfunc/_lograft
   lograft completions fish > ~/.config/fish/completions/lograft.fish";
 
-/// Defines the program with only the first group that one of `arguments` names. That argument may be the value of a
-/// flag, in which case parsing fails.
+/// Defines the program with only the group of the first subcommand that `arguments` name; whole if that has no group.
+/// The name may in fact be a key or the value of a flag, in which case parsing fails.
 pub(super) fn likely_group(arguments: &[OsString]) -> Command {
     fn containing<G: Subcommand>(name: &str) -> Option<Command> {
         G::has_subcommand(name).then(Program::<G>::command)
@@ -83,6 +83,7 @@ pub(super) fn likely_group(arguments: &[OsString]) -> Command {
         containing::<ObserveCommand>,
         containing::<OperateCommand>,
         containing::<AccessCommand>,
+        containing::<CliCommand>,
     ];
     let mut names = arguments.iter().skip(1).filter_map(|argument| argument.to_str());
     let named = names.find_map(|name| groups.iter().find_map(|group| group(name)));
@@ -287,7 +288,9 @@ mod tests {
         for subcommand in program.get_subcommands() {
             for name in subcommand.get_all_aliases().chain([subcommand.get_name()]) {
                 let arguments = ["lograft", "--endpoints", "a:1", name].map(OsString::from);
-                if likely_group(&arguments).find_subcommand(name).is_none() {
+                let group = likely_group(&arguments);
+                assert!(group.find_subcommand(name).is_some(), "{name}");
+                if group.get_subcommands().count() == program.get_subcommands().count() {
                     ungrouped.push(name);
                 }
             }
