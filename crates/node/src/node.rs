@@ -530,9 +530,9 @@ impl Node {
         requests.or(handover).or(self.applier.unfinished()).or(self.snapshots.unfinished())
     }
 
-    /// The number of ticks, at least 1, that the caller may deliver at once unless another event arrives. An idle leader
-    /// can wait for its next heartbeat or lease timer, and an idle follower for a few ticks. `None` if the node needs
-    /// each tick on time.
+    /// The number of ticks, at least 1, that the caller may deliver at once unless another event arrives. An idle
+    /// leader can wait for its next heartbeat or lease timer, and an idle follower for a few ticks. `None` if the node
+    /// needs each tick on time.
     pub fn idle_ticks(&self) -> Option<u32> {
         if self.applied() < self.raft.last().index || self.unfinished().is_some() {
             return None;

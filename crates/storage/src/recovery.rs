@@ -408,7 +408,7 @@ fn probe<O: Os>(os: &O, dir: &Path, id: u64, identity: Identity) -> Result<Probe
     Ok(Probe { header: image.header, begin, start, proof, rest })
 }
 
-/// Whether a segment has only zeros after its header. Filling the page cache with them would take longer than the check.
+/// Whether a segment has only zeros after its header. Caching them would take longer than the check.
 fn is_blank<O: Os>(os: &O, head: &Image<O::File>) -> io::Result<bool> {
     if !head.is_zero_from(FIRST_RECORD) {
         return Ok(false);
