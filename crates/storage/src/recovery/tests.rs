@@ -377,7 +377,7 @@ fn a_stray_byte_anywhere_in_a_large_prepared_segment_is_found() {
     let mut blank = SegmentHeader::new(IDENTITY, 1, size_bytes).encode().to_vec();
     blank.resize(size_bytes as usize, 0);
     let begin = |bytes: &[u8]| {
-        std::fs::write(segment_path(directory.path(), 1), bytes).unwrap();
+        RealOs.write_file(&segment_path(directory.path(), 1), bytes).unwrap();
         probe(&RealOs, directory.path(), 1, IDENTITY).unwrap().begin
     };
 
