@@ -151,6 +151,7 @@ def test_history_lists_changes_newest_first(client):
 
 
 def test_a_history_spans_pages(client):
+    before = client.set("start", "")
     names = [f"k{number:04}" for number in range(8000)]
     for start in range(0, len(names), 100):
         txn = client.txn()
@@ -159,7 +160,7 @@ def test_a_history_spans_pages(client):
         txn.commit()
     names.reverse()
 
-    assert keys(client.history("k", prefix=True)) == names
+    assert keys(client.history("k", prefix=True, after_revision=before)) == names
     for limit in (1000, 1001, 2500):
         assert keys(client.history("k", prefix=True, limit=limit)) == names[:limit]
 
