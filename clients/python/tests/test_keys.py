@@ -19,6 +19,16 @@ def contents(client):
     return {entry.key: entry.text for entry in client.list()}
 
 
+def create_keys(client, count):
+    names = [f"k{number:04}" for number in range(count)]
+    for start in range(0, len(names), 100):
+        txn = client.txn()
+        for name in names[start : start + 100]:
+            txn.set(name, "")
+        txn.commit()
+    return names
+
+
 def test_an_entry_has_its_value_and_metadata(client):
     assert client.get("größe") is None
     created = client.set("größe", "")
@@ -107,12 +117,7 @@ def test_a_prefix_is_listed_counted_and_deleted(client):
 
 
 def test_a_list_spans_pages(client, other):
-    names = [f"k{number:04}" for number in range(1200)]
-    for start in range(0, len(names), 100):
-        txn = other.txn()
-        for name in names[start : start + 100]:
-            txn.set(name, "")
-        txn.commit()
+    names = create_keys(other, 1200)
     assert keys(client.list()) == names
     assert keys(client.list(limit=1100)) == names[:1100]
 
@@ -152,13 +157,7 @@ def test_history_lists_changes_newest_first(client):
 
 def test_a_history_spans_pages(client):
     before = client.set("start", "")
-    names = [f"k{number:04}" for number in range(8000)]
-    for start in range(0, len(names), 100):
-        txn = client.txn()
-        for name in names[start : start + 100]:
-            txn.set(name, "")
-        txn.commit()
-    names.reverse()
+    names = create_keys(client, 8000)[::-1]
 
     assert keys(client.history("k", prefix=True, after_revision=before)) == names
     for limit in (1000, 1001, 2500):

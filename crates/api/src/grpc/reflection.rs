@@ -46,8 +46,7 @@ pub(super) fn for_peers() -> Routes {
     lazy_routes(&[], PEER_SERVICES.to_vec())
 }
 
-/// Parses the descriptors at the first request. That would otherwise take a quarter of the start of a small node, and
-/// megabytes of its memory.
+/// Parses the descriptors at the first request. That would otherwise take a quarter of the start of a small node.
 fn lazy_routes(other_descriptors: &'static [u8], services: Vec<&'static str>) -> Routes {
     let parsed = Arc::new(LazyLock::new(move || routes(other_descriptors, &services)));
     let forward = any(move |request: Request<Body>| async move {

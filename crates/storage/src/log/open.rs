@@ -338,7 +338,8 @@ pub struct FreshLog<O: Os> {
 }
 
 impl<O: Os> FreshLog<O> {
-    /// Reads segments into the page cache while that `is_wanted`. Ignores errors, because [`Self::open`] reports them.
+    /// Reads segments into the page cache until `is_wanted` returns false. Ignores errors, because [`Self::open`]
+    /// reports them.
     pub fn read_ahead(&self, is_wanted: impl Fn() -> bool) {
         let mut ids = recovery::segment_ids(&self.os, &self.dir).unwrap_or_default();
         // The newest segment is usually only prepared.
