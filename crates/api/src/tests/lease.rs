@@ -1,5 +1,7 @@
 //! Leases.
 
+use prost::Message;
+
 use super::*;
 
 async fn granted(id: u64) -> Client {
@@ -116,6 +118,25 @@ async fn a_large_page_has_more_than_a_thousand_leases() {
             api.leases(v1::LeaseListRequest { large_page, limit, ..Default::default() }).await.unwrap();
         assert_eq!((page.leases.len(), page.more), (leases, leases < 1001));
     }
+}
+
+#[tokio::test]
+async fn a_large_page_of_leases_with_the_longest_names_fits_into_a_grpc_message() {
+    const GRPC_DEFAULT_LIMIT_BYTES: usize = 4 << 20;
+    let api = Client::new().with_auth().await;
+    let owner = "o".repeat(256);
+    let roles = ["root".to_owned()].into();
+    api.apply_as_root(AccessChange::SetUser { name: owner.clone(), roles }).await;
+    let api = api.user(&owner);
+    for number in 0..12_000 {
+        let name = "n".repeat(128);
+        api.grant(v1::GrantRequest { name, ..grant(i64::MAX as u64 - number) }).await.unwrap();
+    }
+
+    let page = api.leases(v1::LeaseListRequest { large_page: true, ..Default::default() }).await.unwrap();
+    assert_eq!(page.leases[0].owner, owner);
+    assert!(page.encoded_len() < GRPC_DEFAULT_LIMIT_BYTES, "{} bytes", page.encoded_len());
+    assert!(page.more);
 }
 
 #[tokio::test]
