@@ -18,7 +18,7 @@ use serde_json::Value;
 use super::history::Past;
 use super::import::nested::{add_to_export, check_folder, may_be_misread, to_yaml};
 use super::import::{env, quote_key};
-use super::lifetime::{Lifetime, Lifetimes, Omission};
+use super::lifetime::{BATCH_KEYS, Lifetime, Lifetimes, Omission};
 use crate::cli::args::{ClientArgs, Format};
 use crate::cli::exit::{Code, Failure, print_stderr};
 use crate::cli::read_write::keys::Target;
@@ -28,8 +28,7 @@ use crate::cli::terminal::output;
 /// How much jsonl output is collected before it is written.
 const FLUSH_BYTES: usize = 64 << 10;
 
-/// The most keys whose TTLs are looked up together, and the size of their values at which such a batch ends.
-const BATCH_KEYS: usize = 1000;
+/// The size of the values at which a batch of keys ends early. The TTLs of a batch are looked up together.
 const BATCH_BYTES: usize = 4 << 20;
 
 #[derive(Debug, Args)]

@@ -13,6 +13,15 @@ use tokio::time::Instant;
 use super::import::quote_key;
 use crate::cli::exit::{Code, Failure, print_stderr};
 
+/// The most keys in a node's page of TTLs.
+const PAGE_KEYS: usize = 1000;
+
+/// How many pages of TTLs are requested concurrently. Each occupies a part of the node's request queue.
+const CONCURRENT_PAGES: usize = 4;
+
+/// How many entries [`Lifetimes::find`] handles in one round trip.
+pub(super) const BATCH_KEYS: usize = PAGE_KEYS * CONCURRENT_PAGES;
+
 /// How many keys are asked about concurrently, if they cannot be listed.
 const CONCURRENT_QUERIES: usize = 64;
 
@@ -111,14 +120,14 @@ impl<'a> Lifetimes<'a> {
 
     /// Returns the present lifetime of each entry that has a lease, and `None` for the others. They must be in key order.
     pub(super) async fn find(&self, entries: &[Entry]) -> Result<Vec<Option<Lifetime>>, Error> {
-        let keys: Vec<_> = entries.iter().filter(|entry| entry.lease().is_some()).map(Entry::key).collect();
-        let found = match self.list(&keys).await {
+        let pages = entries.chunks(PAGE_KEYS).map(|page| self.list(leased_keys(page)));
+        let found = match stream::iter(pages).buffered(CONCURRENT_PAGES).try_concat().await {
             Ok(found) => found,
             // The node runs 0.6, or the user may read these keys, but not their common prefix.
             Err(error)
                 if matches!(error.reason(), Some(Reason::UnknownMethod | Reason::PermissionDenied)) =>
             {
-                let queries = keys.iter().map(|key| self.query(key));
+                let queries = leased_keys(entries).into_iter().map(|key| self.query(key));
                 stream::iter(queries).buffered(CONCURRENT_QUERIES).try_collect().await?
             }
             Err(error) => return Err(error),
@@ -127,7 +136,7 @@ impl<'a> Lifetimes<'a> {
         Ok(entries.iter().map(|entry| entry.lease().and_then(|_| found.next())).collect())
     }
 
-    async fn list(&self, keys: &[&[u8]]) -> Result<Vec<Lifetime>, Error> {
+    async fn list(&self, keys: Vec<&[u8]>) -> Result<Vec<Lifetime>, Error> {
         let mut found = Vec::new();
         while let rest @ ([first, .., last] | [first @ last]) = &keys[found.len()..] {
             let shared = first.iter().zip(*last).take_while(|(one, other)| one == other).count();
@@ -163,6 +172,10 @@ impl<'a> Lifetimes<'a> {
             Err(error) => Err(error),
         }
     }
+}
+
+fn leased_keys(entries: &[Entry]) -> Vec<&[u8]> {
+    entries.iter().filter(|entry| entry.lease().is_some()).map(Entry::key).collect()
 }
 
 fn listed_key(listed: &v1::ListedTtl) -> &[u8] {

@@ -83,12 +83,12 @@ async fn many_keys_keep_their_own_deadlines_in_a_move() {
     let file = |folder: &str| -> String {
         let line =
             |number| expiring(&format!("{folder}/{number}"), &format!("{}-01-01T00:00:00Z", year(number)));
-        (0..2100).map(line).collect()
+        (0..4100).map(line).collect()
     };
     store.ok("import -", file("a"));
     store.ok("mv a/ b/ --prefix", "");
     let exported = store.ok("export", "");
-    assert_eq!(exported.lines().count(), 2100);
+    assert_eq!(exported.lines().count(), 4100);
     for line in exported.lines() {
         let line: Value = serde_json::from_str(line).expect("JSON");
         let number =
