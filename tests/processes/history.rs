@@ -319,7 +319,12 @@ async fn ten_thousand_deleted_keys_are_restored_under_load_and_after_a_restart()
     cluster.ready().await;
     let node = &cluster.nodes[2];
     let load = Load::start(client(&cluster.nodes)).await;
-    assert_eq!(ok(node, &format!("history --prefix bulk/ --from {stored}")).lines().count(), 1 + 30_000);
+    let history = format!("history --prefix bulk/ --from {stored}");
+    let changes = rows(&ok(node, &history));
+    assert_eq!(changes.len(), 30_000);
+    for limit in [1001, 6999, 7000, 15_500] {
+        assert!(rows(&ok(node, &format!("{history} --limit {limit}"))) == changes[..limit], "{limit}");
+    }
     assert_eq!(
         ok(node, &format!("diff --prefix bulk/ --from {stored}")).matches("-> absent\n").count(),
         10_000

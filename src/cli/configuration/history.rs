@@ -20,7 +20,7 @@ use crate::cli::terminal::output;
 use crate::cli::terminal::output::quoted_bytes;
 use lograft_client::{Error, Options, RawClient, Reason, v1};
 use lograft_config::{parse_duration, parse_size};
-use lograft_node::config::limits::MAX_LIST_KEYS;
+use lograft_node::config::limits::{MAX_LARGE_PAGE_CHANGES, MAX_LIST_KEYS};
 use lograft_os::clock::unix_time_ms;
 
 /// How long `history keep` waits for a member's snapshot by default, as `lograft snapshot` does.
@@ -361,8 +361,9 @@ fn changes(args: &HistoryArgs) -> Result<(), Failure> {
         let mut left = args.limit;
         let mut is_empty = true;
         loop {
-            // A larger page could not be cut to the limit, because its token would skip the rest.
-            request.limit = left.min(MAX_LIST_KEYS.into()) as u32;
+            // A page must not exceed the limit, because its token would skip the changes that are cut off.
+            let has_room = left >= MAX_LARGE_PAGE_CHANGES.into();
+            request.limit = if has_room { 0 } else { left.min(MAX_LIST_KEYS.into()) as u32 };
             let mut page = match client.changes_page(&mut request).await {
                 Ok(page) => page,
                 // List the changes that remain, and apply the start time here.

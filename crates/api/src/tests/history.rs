@@ -35,7 +35,7 @@ async fn a_large_page_is_limited_only_by_its_size() {
     }
 
     // Changes are larger than keys, so a page ends before the last one.
-    for (large_page, limit, items) in [(false, 0, 1000..=1000), (true, 0, 5000..=7000), (true, 5, 5..=5)] {
+    for (large_page, limit, items) in [(false, 0, 1000..=1000), (true, 0, 5000..=6000), (true, 5, 5..=5)] {
         let changes =
             api.changes(v1::ChangesRequest { large_page, limit, ..Default::default() }).await.unwrap();
         assert!(items.contains(&changes.changes.len()), "{} changes", changes.changes.len());

@@ -10,7 +10,7 @@ use lograft_kv::{
     ChangePosition, Command, Compacted, HistoryStatus, KeyDiff, KeyRange, KeyValue, Page, PastChange,
     Selection, Store, Usage,
 };
-use lograft_node::config::limits::{MAX_LIST_BYTES, MIN_HISTORY_BYTES};
+use lograft_node::config::limits::{MAX_LARGE_PAGE_CHANGES, MAX_LIST_BYTES, MIN_HISTORY_BYTES};
 use lograft_node::{Consistency, Header, WriteBlocker};
 use lograft_os::clock::unix_time_ms;
 use lograft_types::Revision;
@@ -49,7 +49,7 @@ pub struct Changes {
     pub to: Option<Revision>,
     /// The maximum number of changes; 0 for the server's limit.
     pub limit: u32,
-    /// Whether only its size limits a page without a `limit`.
+    /// Whether a page without a `limit` may have up to [`MAX_LARGE_PAGE_CHANGES`].
     pub is_large: bool,
     /// Whether the caller will send the values, which then count towards the size of the page.
     pub values: bool,
@@ -95,7 +95,7 @@ pub struct Diff {
     pub to: Option<Revision>,
     /// The maximum number of keys; 0 for the server's limit.
     pub limit: u32,
-    /// Whether only its size limits a page without a `limit`.
+    /// Whether a page without a `limit` may have up to [`MAX_LARGE_PAGE_CHANGES`].
     pub is_large: bool,
     /// Whether the caller omits the values. Otherwise a dropped value fails the request.
     pub keys_only: bool,
@@ -461,7 +461,7 @@ impl Service {
     ) -> Result<PageSize, Error> {
         validate::range(range, self.limits())?;
         let limit = match limit {
-            0 if is_large && !self.lacks_memory() => usize::MAX,
+            0 if is_large && !self.lacks_memory() => MAX_LARGE_PAGE_CHANGES as usize,
             _ => validate::list_limit(limit.into())? as usize,
         };
         Ok(PageSize { limit, max_bytes: MAX_LIST_BYTES, values })
