@@ -389,7 +389,8 @@ impl<F> Image<F> {
 fn probe<O: Os>(os: &O, dir: &Path, id: u64, identity: Identity) -> Result<Probe, LogError> {
     let mut image = load_as(os, dir, id, Some(identity), Reading::Head)?;
     if image.start().is_none() {
-        if is_blank(os, &image).map_err(LogError::io("read", &image.path))? {
+        // Some file systems refuse uncached reads. If the disk has failed, the ordinary read below reports that.
+        if is_blank(os, &image.path, image.header.size_bytes).unwrap_or(false) {
             return Ok(Probe {
                 header: image.header,
                 begin: Begin::Blank,
@@ -401,21 +402,20 @@ fn probe<O: Os>(os: &O, dir: &Path, id: u64, identity: Identity) -> Result<Probe
         image = load_as(os, dir, id, Some(identity), Reading::View)?;
     }
     let start = image.start().map(|(start, ..)| start);
-    let is_broken = start.is_none();
-    let begin = if is_broken { Begin::Broken } else { Begin::Started };
+    let begin = match start {
+        Some(_) => Begin::Started,
+        None if image.is_zero_from(FIRST_RECORD) => Begin::Blank,
+        None => Begin::Broken,
+    };
+    let is_broken = begin == Begin::Broken;
     let proof = is_broken && image.proves(FIRST_RECORD);
     let rest = is_broken.then(|| image.cut_at(FIRST_RECORD));
     Ok(Probe { header: image.header, begin, start, proof, rest })
 }
 
 /// Whether a segment has only zeros after its header. Caching them would take longer than the check.
-fn is_blank<O: Os>(os: &O, head: &Image<O::File>) -> io::Result<bool> {
-    if !head.is_zero_from(FIRST_RECORD) {
-        return Ok(false);
-    }
-
-    let file = os.open_uncached(&head.path)?;
-    let size_bytes = head.header.size_bytes;
+fn is_blank<O: Os>(os: &O, path: &Path, size_bytes: u64) -> io::Result<bool> {
+    let file = os.open_uncached(path)?;
     let mut buffer = vec![0; size_bytes.min(BLANK_CHECK_BYTES) as usize];
     for offset in (FIRST_RECORD..size_bytes).step_by(buffer.len()) {
         let part = &mut buffer[..(size_bytes - offset).min(BLANK_CHECK_BYTES) as usize];
