@@ -186,8 +186,8 @@ impl ReadFile for Box<dyn ReadFile> {
         (**self).sync_and_drop_cache()
     }
 
-    fn read_ahead(&self) -> io::Result<()> {
-        (**self).read_ahead()
+    fn read_into_cache(&self) -> io::Result<()> {
+        (**self).read_into_cache()
     }
 
     fn disable_read_ahead(&self) {

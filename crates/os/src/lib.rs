@@ -305,11 +305,11 @@ pub trait ReadFile: Debug + Send + Sync + 'static {
     /// Fails on any I/O error.
     fn sync_and_drop_cache(&self) -> io::Result<()>;
 
-    /// Reads the whole file into the page cache, so that later reads do not wait for the disk.
+    /// Reads the whole file into the page cache, if there is one, so that later reads do not wait for the disk.
     ///
     /// # Errors
     /// Fails if a part of the file cannot be read.
-    fn read_ahead(&self) -> io::Result<()> {
+    fn read_into_cache(&self) -> io::Result<()> {
         Ok(())
     }
 

@@ -102,7 +102,8 @@ pub fn fill_pages_in_order() {
 #[cfg(feature = "mimalloc")]
 #[expect(unsafe_code, reason = "the mimalloc crate has no safe wrapper for this function")]
 pub fn skip_cleanup_at_exit() {
-    // Despite the option's name, the value 2 turns the exit handler off.
+    // The value 2 turns the exit handler off, whereas 1 would free the memory of threads that still run. Only the
+    // library's source says so, which is why Cargo.toml pins its version.
     // SAFETY: the call only stores an integer.
     unsafe { libmimalloc_sys::mi_option_set(libmimalloc_sys::mi_option_destroy_on_exit, 2) };
 }

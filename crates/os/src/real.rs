@@ -399,7 +399,7 @@ impl ReadFile for RealFile {
         platform::drop_cache(&self.0)
     }
 
-    fn read_ahead(&self) -> io::Result<()> {
+    fn read_into_cache(&self) -> io::Result<()> {
         // A hint would not do: Linux reads only the first few megabytes that it is asked for.
         let size_bytes = self.size_bytes()?;
         let mut buffer = vec![0; 256 << 10];
@@ -420,7 +420,7 @@ impl ReadFile for RealFile {
 
     fn view(&self) -> Option<crate::FileView> {
         // Through the mapping, a bad sector would end the process.
-        self.read_ahead().ok()?;
+        self.read_into_cache().ok()?;
         crate::FileView::new(&self.0).ok()
     }
 }

@@ -88,6 +88,7 @@ pub const MAX_LIST_KEYS: u32 = 1000;
 /// 3 MiB: gRPC clients accept 4 MiB by default.
 pub const MAX_LIST_BYTES: usize = 3 * MIB;
 /// The most entries in a large page of changes or diffs. Only about as many fit into [`MAX_LIST_BYTES`].
+/// Clients rely on this maximum, so it must not grow.
 pub const MAX_LARGE_PAGE_CHANGES: u32 = 6000;
 
 /// The most that `max_key_bytes` can be set to.

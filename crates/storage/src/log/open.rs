@@ -345,7 +345,7 @@ impl<O: Os> FreshLog<O> {
         // The newest segment is usually only prepared.
         ids.pop();
         for id in ids.into_iter().take_while(|_| is_wanted()) {
-            let _ = self.os.open(&segment_path(&self.dir, id)).and_then(|file| file.read_ahead());
+            let _ = self.os.open(&segment_path(&self.dir, id)).and_then(|file| file.read_into_cache());
         }
     }
 
