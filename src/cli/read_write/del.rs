@@ -245,6 +245,9 @@ async fn undo_advice(client: &Client, prefix: &OsStr, revisions: &[u64], command
     let has_leased_keys = async {
         let mut plan = client.raw().undo(request);
         while let Some(response) = plan.next().await? {
+            if let Some(skips_leased_keys) = response.skips_leased_keys {
+                return Ok(skips_leased_keys);
+            }
             if response.keys.iter().any(|key| key.action() == v1::undo_key::Action::SkipLeaseExpired) {
                 return Ok(true);
             }

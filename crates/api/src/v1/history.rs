@@ -211,6 +211,7 @@ fn undo_response(progress: UndoProgress) -> v1::UndoResponse {
         total_keys: progress.total_keys,
         atomic: progress.is_atomic,
         irreversible: progress.is_irreversible,
+        skips_leased_keys: Some(progress.skips_leased_keys),
         keys: progress.keys.iter().map(undo_key).collect(),
     }
 }

@@ -73,6 +73,8 @@ pub struct UndoProgress {
     pub is_atomic: bool,
     /// Whether the history would not keep the values that the undo deletes or overwrites.
     pub is_irreversible: bool,
+    /// Whether the plan leaves a key alone because of a lease or a TTL.
+    pub skips_leased_keys: bool,
     /// The next keys, in key order.
     pub keys: Vec<UndoKey>,
 }
@@ -385,6 +387,9 @@ impl Service {
         }
         let is_atomic = !is_split;
         let is_irreversible = first_replaced.is_some_and(|key| !view.store.can_undo_replace(&key, replaced));
+        let skips_leased_keys = actions
+            .iter()
+            .any(|action| matches!(action, UndoAction::SkipLeased | UndoAction::SkipDeadlineLost));
         let progress = UndoProgress {
             header: view.header,
             from,
@@ -392,6 +397,7 @@ impl Service {
             total_keys,
             is_atomic,
             is_irreversible,
+            skips_leased_keys,
             keys: Vec::new(),
         };
         // A pass scans the whole range. A key can become one to skip after the plan was checked.
