@@ -98,16 +98,6 @@ pub fn fill_pages_in_order() {
     unsafe { libmimalloc_sys::mi_option_set(libmimalloc_sys::mi_option_page_max_reclaim, 16) };
 }
 
-/// Stops the allocator from returning its free pages one by one when the process exits. The kernel does that faster.
-#[cfg(feature = "mimalloc")]
-#[expect(unsafe_code, reason = "the mimalloc crate has no safe wrapper for this function")]
-pub fn skip_cleanup_at_exit() {
-    // The value 2 turns the exit handler off, whereas 1 would free the memory of threads that still run. Only the
-    // library's source says so, which is why Cargo.toml pins its version.
-    // SAFETY: the call only stores an integer.
-    unsafe { libmimalloc_sys::mi_option_set(libmimalloc_sys::mi_option_destroy_on_exit, 2) };
-}
-
 /// The CPU time that this process has used; 0 on a simulated machine.
 pub fn cpu_time() -> Duration {
     if crate::host::is_simulated() {

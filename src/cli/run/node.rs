@@ -6,7 +6,6 @@ use futures_util::future::FutureExt;
 use lograft_os::huge_pages;
 use lograft_os::process::{
     anonymous_bytes, conserve_memory, fill_pages_in_order, raise_descriptor_limit, release_free_memory,
-    skip_cleanup_at_exit,
 };
 use tokio::runtime::Runtime;
 use tracing::{error, info, warn};
@@ -37,10 +36,9 @@ const SMALL_LIMIT_BYTES: u64 = 1 << 30;
 /// How often a node checks whether it has grown enough for huge pages.
 const GROWTH_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Adapts the allocator to this program, and to the memory limit of the process.
+/// Adapts the allocator to the memory limit of the process.
 pub(crate) fn tune_allocator(max_memory_bytes: Option<u64>) {
     fill_pages_in_order();
-    skip_cleanup_at_exit();
     if (1..SMALL_LIMIT_BYTES).contains(&detect_budget(max_memory_bytes).limit_bytes) {
         conserve_memory();
     }
