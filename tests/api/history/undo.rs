@@ -118,7 +118,9 @@ async fn a_key_that_changed_or_had_a_lease_is_reported_and_left_alone() {
         let to = client.write("Kv/DeleteRange", "prefix:'k/'").await;
         client.ok::<()>("Lease/Revoke", "id:7").await;
         let plan = client.undo(&format!("prefix:'k/' from_revision:{from} dry_run:true")).await;
-        assert_eq!(plan[0].to_revision, to);
+        assert_eq!((plan[0].to_revision, plan[0].skips_leased_keys), (to, Some(true)));
+        let busy = client.undo(&format!("key:'k/busy' from_revision:{from} dry_run:true")).await;
+        assert_eq!(busy[0].skips_leased_keys, Some(false));
         let leased =
             ["SKIP_LEASE_EXPIRED k/early", "SKIP_LEASE_EXPIRED k/late", "SKIP_LEASE_EXPIRED k/leased"];
         assert_eq!(actions(&plan), [&["CREATE k/busy"][..], &leased].concat());
