@@ -6,6 +6,7 @@
 mod documents;
 mod json;
 mod known_fields;
+mod range;
 pub mod websocket;
 
 use axum::body::Body;

@@ -17,6 +17,7 @@ use prost_reflect::{
 use serde::de::DeserializeSeed;
 
 use super::known_fields::KnownFields;
+use super::range;
 use crate::large::chunk;
 use crate::methods::Method;
 use crate::output::{Piece, Skeleton};
@@ -27,6 +28,8 @@ static DESCRIPTORS: LazyLock<DescriptorPool> =
 /// The JSON of the pair that stands in for the pairs of a scan. No real pair has a negative version, and base64 has no
 /// quotation marks, so this text cannot occur anywhere else.
 const MARKER: &str = r#"{"version":"-1"}"#;
+
+const RANGE_RESPONSE: &str = "etcdserverpb.RangeResponse";
 
 pub(super) fn descriptor(method: &Method) -> MethodDescriptor {
     let (service, name) = method.service_and_name();
@@ -54,8 +57,21 @@ pub(super) fn parse(descriptor: MessageDescriptor, text: &[u8]) -> Result<Bytes,
 
 /// Converts an encoded message to JSON, and puts it between two texts.
 pub(super) fn write(descriptor: MessageDescriptor, message: Bytes, [before, after]: [&str; 2]) -> Bytes {
-    let mut text = Vec::with_capacity(message.len() * 4 / 3 + 256);
-    text.extend(before.as_bytes());
+    let mut text = String::with_capacity(message.len() * 4 / 3 + 256);
+    text.push_str(before);
+    let mut text = if descriptor.full_name() == RANGE_RESPONSE {
+        range::write(&mut text, Message::decode(message).expect("a response should match its descriptor"));
+        text.into_bytes()
+    } else {
+        append_by_reflection(text.into_bytes(), descriptor, message)
+    };
+    text.extend(after.as_bytes());
+    // A slow client may keep this buffer alive for a long time.
+    text.shrink_to_fit();
+    text.into()
+}
+
+fn append_by_reflection(mut text: Vec<u8>, descriptor: MessageDescriptor, message: Bytes) -> Vec<u8> {
     // A response nests as deeply as its request, and the JSON parser allows fewer levels than the protobuf decoder.
     let message =
         DynamicMessage::decode(descriptor, message).expect("a response should match its descriptor");
@@ -63,10 +79,7 @@ pub(super) fn write(descriptor: MessageDescriptor, message: Bytes, [before, afte
     message
         .serialize_with_options(&mut serde_json::Serializer::new(&mut text), &options)
         .expect("a response should serialize to JSON");
-    text.extend(after.as_bytes());
-    // A slow client may keep this buffer alive for a long time.
-    text.shrink_to_fit();
-    text.into()
+    text
 }
 
 /// Like [`write`], on another thread if the message is large.
@@ -147,7 +160,7 @@ fn pairs(call: Call, scan: Option<Scan>) -> impl Stream<Item = Result<Bytes, Err
         let call = call.clone();
         async move {
             let message = Bytes::from(chunk(&pairs?).encode_to_vec());
-            let descriptor = DESCRIPTORS.get_message_by_name("etcdserverpb.RangeResponse");
+            let descriptor = DESCRIPTORS.get_message_by_name(RANGE_RESPONSE);
             let descriptor = descriptor.expect("the protos have a Range");
             let around = [if position == 0 { "" } else { "," }, ""];
             Ok(call.offload(message.len(), move || elements(descriptor, message, around)).await)
@@ -160,4 +173,38 @@ fn elements(descriptor: MessageDescriptor, list: Bytes, [before, after]: [&str; 
     let text = write(descriptor, list, ["", ""]);
     let open = text.iter().position(|byte| *byte == b'[').expect("the list should have an element");
     [before.as_bytes(), &text[open + 1..text.len() - "]}".len()], after.as_bytes()].concat().into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_range_has_the_same_json_with_and_without_reflection() {
+        let full_header =
+            pb::ResponseHeader { cluster_id: u64::MAX, member_id: 2, revision: 3, raft_term: 4 };
+        let full_pair = mvccpb::KeyValue {
+            key: Bytes::from_static(b"\xfb\xff\",}"),
+            create_revision: 5,
+            mod_revision: 6,
+            version: 7,
+            value: vec![0xff; 1000].into(),
+            lease: i64::MIN,
+        };
+        let marker = mvccpb::KeyValue { version: -1, ..Default::default() };
+        let descriptor = DESCRIPTORS.get_message_by_name(RANGE_RESPONSE).unwrap();
+
+        for header in [None, Some(pb::ResponseHeader::default()), Some(full_header)] {
+            for kvs in
+                [vec![], vec![marker.clone()], vec![full_pair.clone(), Default::default(), marker.clone()]]
+            {
+                for (more, count) in [(false, 0), (true, 0), (false, 8), (true, 8)] {
+                    let range = pb::RangeResponse { header, kvs: kvs.clone(), more, count };
+                    let message = Bytes::from(range.encode_to_vec());
+                    let expected = append_by_reflection(Vec::new(), descriptor.clone(), message.clone());
+                    assert_eq!(write(descriptor.clone(), message, ["", ""]), Bytes::from(expected));
+                }
+            }
+        }
+    }
 }
