@@ -145,7 +145,8 @@ struct Bench {
     bytes: Vec<u8>,
     data: tempfile::TempDir,
     snapshot_sender: tokio::task::JoinHandle<()>,
-    stop: Option<oneshot::Sender<()>>,
+    urls: watch::Sender<Vec<String>>,
+    _stop: oneshot::Sender<()>,
 }
 
 impl Drop for Bench {
@@ -159,7 +160,7 @@ impl Bench {
         let (to_transfers, transfers) = mpsc::channel(4);
         let (to_appends, appends) = mpsc::channel(64);
         let peer = Peer { transfers: to_transfers, appends: to_appends };
-        let (url, stop) = testing::serve(peer).await;
+        let (url, _stop) = testing::serve(peer).await;
 
         let data = tempfile::tempdir().unwrap();
         let (file, info) = testing::write(data.path(), 4000).await;
@@ -167,9 +168,10 @@ impl Bench {
         let (actor, lane) = PeerHandle::new(IDENTITY, testing::INCARNATION);
         let (wanted, transfers_wanted) = watch::channel(None);
         let peer = Member { id: PEER, name: "n2".to_owned(), peer_urls: vec![url] };
+        let urls = watch::Sender::new(peer.peer_urls.clone());
         let snapshot_sender = SnapshotSender {
             peer: peer.clone(),
-            urls: watch::channel(peer.peer_urls.clone()).1,
+            urls: urls.subscribe(),
             dialer: Dialer::default(),
             actor: actor.clone(),
             files: SnapshotFiles::new(data.path(), CLUSTER),
@@ -177,8 +179,20 @@ impl Bench {
             transfers: transfers_wanted,
         };
         let snapshot_sender = tokio::spawn(snapshot_sender.run());
-        let stop = Some(stop);
-        Self { wanted, lane, actor, peer, transfers, appends, info, bytes, data, snapshot_sender, stop }
+        Self {
+            wanted,
+            lane,
+            actor,
+            peer,
+            transfers,
+            appends,
+            info,
+            bytes,
+            data,
+            snapshot_sender,
+            urls,
+            _stop,
+        }
     }
 
     fn want(&self, term: u64) {
@@ -351,8 +365,10 @@ async fn each_transfer_that_breaks_is_reported_once_and_the_next_one_works() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_transfer_without_a_file_or_without_a_peer_fails() {
     let mut bench = Bench::new().await;
-    // The peer is down.
-    drop(bench.stop.take());
+    // The peer is down. A port that is bound but does not listen refuses connections.
+    let closed = tokio::net::TcpSocket::new_v4().unwrap();
+    closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    bench.urls.send_replace(vec![format!("http://{}", closed.local_addr().unwrap())]);
     bench.want(3);
     bench.fails(3).await;
     // The snapshot was deleted.
