@@ -390,7 +390,9 @@ fn probe<O: Os>(os: &O, dir: &Path, id: u64, identity: Identity) -> Result<Probe
     let mut image = load_as(os, dir, id, Some(identity), Reading::Head)?;
     if image.start().is_none() {
         // Some file systems refuse uncached reads. If the disk has failed, the ordinary read below reports that.
-        if is_blank(os, &image.path, image.header.size_bytes).unwrap_or(false) {
+        if image.is_zero_from(FIRST_RECORD)
+            && is_blank(os, &image.path, image.header.size_bytes).unwrap_or(false)
+        {
             return Ok(Probe {
                 header: image.header,
                 begin: Begin::Blank,
