@@ -178,7 +178,10 @@ fn sort(query: &Query) -> Result<Sort, Error> {
 
 /// Lists keys in order, or counts them.
 pub(super) async fn list(call: Call, _: Parts, query: Query, _: Bytes) -> HandlerResult {
-    let limit = validate::list_limit(query.number("limit")?.unwrap_or(0))?;
+    let limit = match query.number("limit")? {
+        None | Some(0) => 0,
+        Some(limit) => validate::list_limit(limit)?,
+    };
     let list = v1::ListRequest { limit, sort: sort(&query)?.into(), ..query.request(&operations::LIST)? };
     let keys_only = list.keys_only;
     let answer = call.clone().list(list).await?;

@@ -394,6 +394,18 @@ async fn keys_are_listed_in_pages() {
 }
 
 #[tokio::test]
+async fn a_large_page_has_more_than_a_thousand_keys() {
+    let edge = Edge::new();
+    for number in 0..1001 {
+        edge.send("PUT", &format!("/v1/kv/{number}"), "v").await;
+    }
+    for (query, keys) in [("", 1000), ("&large_page=true", 1001), ("&large_page=true&limit=5", 5)] {
+        let page = edge.get(&format!("/v1/kv?revision=1002{query}")).await;
+        assert_eq!(page.json()["kvs"].as_array().unwrap().len(), keys, "{query}");
+    }
+}
+
+#[tokio::test]
 async fn each_node_error_has_its_status_and_outcome() {
     let edge = Edge::new();
     // The first write waits for the auth state.
