@@ -294,7 +294,8 @@ pub fn list(format: Format, answer: v1::ListResponse, keys_only: bool) -> Vec<u8
 
 /// Renders the keys that a deletion would remove, like [`list`]. The JSON also says whether it could be undone.
 pub fn deletion_plan(format: Format, keys: v1::ListResponse, keys_only: bool, irreversible: bool) -> Vec<u8> {
-    let undoable = json!({"undoable": !irreversible});
+    let has_leased_keys = keys.kvs.iter().any(|kv| kv.lease != 0);
+    let undoable = json!({"undoable": !irreversible && !has_leased_keys});
     match format {
         Format::Json if keys_only => line_with(&json::keys_only(&keys), undoable).into(),
         Format::Json => line_with(&keys, undoable).into(),

@@ -35,6 +35,7 @@ const COMMANDS: &[(&str, Treatment)] = &[
     ("lograft history --prefix $A", Treatment::Shows),
     ("lograft diff --prefix $A --from $BEFORE", Treatment::Shows),
     ("lograft del --prefix $A --dry-run", Treatment::Shows),
+    ("lograft del --prefix $A --dry-run -w json", Treatment::Skips(r#""undoable":false"#)),
     ("lograft del --prefix $A --yes", Treatment::Deletes),
     ("lograft export $A | sed s,$A,$C, | lograft import -", Treatment::Copies),
     ("lograft cp $A $C --prefix", Treatment::Copies),
