@@ -255,7 +255,7 @@ async fn undo_advice(client: &Client, prefix: &OsStr, revisions: &[u64], command
         Ok(false)
     };
     match has_leased_keys.await {
-        Ok(true) => format!("keys with a lease cannot be brought back; to undo the rest, run: {command}"),
+        Ok(true) => format!("keys with a lease cannot be brought back; to restore any others, run: {command}"),
         Ok(false) => format!("to undo this, run: {command}"),
         Err(Error::Compacted(_)) => {
             "this deletion cannot be undone: the history could not keep all values; see `lograft history keep`"
