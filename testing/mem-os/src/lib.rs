@@ -100,6 +100,8 @@ struct Disk {
     opening_fails: Option<i32>,
     /// Parts of files that cannot be read.
     bad: Vec<BadRange>,
+    /// Whether reads that bypass the page cache fail.
+    refuses_uncached_reads: bool,
     /// The files that a process has locked. No lock outlives its process.
     locked: BTreeSet<PathBuf>,
     /// The recorded changes, if changes are recorded.
@@ -169,6 +171,11 @@ impl MemOs {
     /// open are unaffected.
     pub fn fail_opening(&self, error: Option<i32>) {
         self.lock().opening_fails = error;
+    }
+
+    /// Makes reads that bypass the page cache fail, as on some FUSE file systems.
+    pub fn refuse_uncached_reads(&self) {
+        self.lock().refuses_uncached_reads = true;
     }
 
     /// Makes every read of these bytes of a file fail, as a bad sector does. Returns whether the file exists.
@@ -630,6 +637,9 @@ impl ReadFile for MemFile {
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
         let mut disk = self.os.lock();
         disk.count(|counts| &mut counts.reads)?;
+        if !self.is_cached && disk.refuses_uncached_reads {
+            return Err(io::ErrorKind::InvalidInput.into());
+        }
         let Contents { cached, durable, .. } = &disk.files[self.file];
         let bytes = if self.is_cached { cached } else { durable };
         let source = usize::try_from(offset)

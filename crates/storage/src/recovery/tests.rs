@@ -371,6 +371,22 @@ fn a_single_byte_anywhere_makes_a_range_nonzero() {
 }
 
 #[test]
+fn a_prepared_segment_is_checked_where_uncached_reads_fail() {
+    let os = two_segments(b'a');
+    let (mut log, _) = open(&os);
+    log.prepare_next().unwrap();
+    drop(log);
+    os.refuse_uncached_reads();
+    let begin = || probe(&os, dir(), 3, IDENTITY).map(|probe| probe.begin);
+
+    assert_eq!(begin().unwrap(), Begin::Blank);
+    os.overwrite(&path(3), HEAD_BYTES, b"stray");
+    assert_eq!(begin().unwrap(), Begin::Broken);
+    os.fail_reading(&path(3), HEAD_BYTES..HEAD_BYTES + 1);
+    assert!(begin().is_err(), "a bad sector is still reported");
+}
+
+#[test]
 fn a_stray_byte_anywhere_in_a_large_prepared_segment_is_found() {
     let directory = tempfile::tempdir().unwrap();
     let size_bytes = 2 * BLANK_CHECK_BYTES + 3 * FIRST_RECORD;
