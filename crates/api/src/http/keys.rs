@@ -178,6 +178,7 @@ fn sort(query: &Query) -> Result<Sort, Error> {
 
 /// Lists keys in order, or counts them.
 pub(super) async fn list(call: Call, _: Parts, query: Query, _: Bytes) -> HandlerResult {
+    // A missing limit must stay 0, or `large_page` would have no effect.
     let limit = match query.number("limit")? {
         None | Some(0) => 0,
         Some(limit) => validate::list_limit(limit)?,
