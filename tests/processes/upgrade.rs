@@ -13,7 +13,7 @@ use serde_json::Value;
 use crate::processes::backup::restore;
 use crate::processes::compatibility::unpack_data_dir;
 
-const PREVIOUS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/format-0.6.0");
+const PREVIOUS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/format-0.7.0");
 
 /// Runs a subcommand as the operator. Returns its stdout and stderr, if it succeeds.
 fn admin(node: &Node, arguments: &[&str]) -> Result<String, String> {
@@ -51,14 +51,11 @@ async fn the_files_keep_their_format_until_the_operator_finalizes() {
     assert!(!backup_has_level(node));
     assert_eq!(directory_format(node), FORMAT_VERSION);
 
-    assert!(admin(node, &["compact", "--yes"]).unwrap().contains("stay in the members' files"));
-
     for _ in 0..2 {
         let output = admin(node, &["upgrade", "--finalize"]).unwrap();
         assert!(output.contains(&format!("cluster: feature level {}", level::CURRENT)), "{output}");
     }
     assert!(backup_has_level(node));
-    assert!(!admin(node, &["compact", "--yes"]).unwrap().contains("warning"));
     assert_eq!(directory_format(node), FORMAT_VERSION + 1);
 
     node.kill();

@@ -507,19 +507,19 @@ fn the_linked_troubleshooting_sections_exist() {
 fn each_stage_of_an_upgrade_has_its_next_step() {
     // The cluster's level, the level that each member supports, and whether n3 is down.
     for (feature_level, supported, is_down, state, step) in [
-        (0, [6, 6, 6], false, UpgradeState::Current, "wait until"),
-        (5, [5, 5, 5], false, UpgradeState::Current, "restart the members with lograft 0.7"),
-        (5, [5, 6, 5], false, UpgradeState::Mixed, "restart n1, n3 with lograft 0.7"),
-        (5, [5, 6, 5], true, UpgradeState::Blocked, "start n3 before"),
-        (5, [6, 6, 6], true, UpgradeState::Blocked, "start n3 before"),
+        (0, [7, 7, 7], false, UpgradeState::Current, "wait until"),
+        (6, [6, 6, 6], false, UpgradeState::Current, "restart the members with lograft 0.8"),
+        (6, [6, 7, 6], false, UpgradeState::Mixed, "restart n1, n3 with lograft 0.8"),
+        (6, [6, 7, 6], true, UpgradeState::Blocked, "start n3 before"),
+        (6, [7, 7, 7], true, UpgradeState::Blocked, "start n3 before"),
         (
-            5,
-            [6, 6, 6],
+            6,
+            [7, 7, 7],
             false,
             UpgradeState::Ready,
-            "lograft 0.6; otherwise the cluster finalizes by itself after 3 h",
+            "lograft 0.7; otherwise the cluster finalizes by itself after 3 h",
         ),
-        (6, [6, 6, 6], false, UpgradeState::Current, "none"),
+        (7, [7, 7, 7], false, UpgradeState::Current, "none"),
     ] {
         let mut answers = [1, 2, 3].map(|id| {
             let auto_finalize_in_ms = Some((6 - id) * 3_600_000);

@@ -22,7 +22,7 @@ pub const PREVIOUS: u32 = CURRENT - 1;
 pub const CURRENT: u32 = RELEASES.len() as u32;
 
 /// The release that introduced each level, from [`BASE`] on. The names are part of the state hash, and never change.
-const RELEASES: [&str; 6] = ["0.2", "0.3", "0.4", "0.5", "0.6", "0.7"];
+const RELEASES: [&str; 7] = ["0.2", "0.3", "0.4", "0.5", "0.6", "0.7", "0.8"];
 
 /// Returns the minor release that introduced `level`; `None` if this version does not know the level.
 pub fn release(level: u32) -> Option<&'static str> {

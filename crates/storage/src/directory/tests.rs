@@ -240,7 +240,7 @@ fn the_format_rises_only_with_the_feature_level_and_never_falls() {
     let mut directory = Directory::open(temporary.path()).unwrap();
     directory.initialize(meta()).unwrap();
     for (feature_level, format_version, release) in
-        [(0, 10, None), (5, 10, None), (6, 11, Some("0.7")), (5, 11, Some("0.7"))]
+        [(0, 11, None), (6, 11, None), (7, 12, Some("0.8")), (6, 12, Some("0.8"))]
     {
         directory.update(directory.meta().unwrap().clone().requiring(feature_level)).unwrap();
         let stored = read_meta(temporary.path()).unwrap().unwrap();

@@ -315,7 +315,7 @@ fn a_new_member_is_known_by_its_data_directory_from_its_first_start_on() {
         change(vec![MemberChange::Pin { name: "n4".to_owned(), incarnation, feature_level }])
     };
     let old = bench.ask(pin(44, level::CURRENT - 1));
-    assert!(refusal_reason(&bench, old).ends_with("upgrade it to lograft 0.7"));
+    assert!(refusal_reason(&bench, old).ends_with("upgrade it to lograft 0.8"));
     let first = bench.ask(pin(44, level::CURRENT));
     let again = bench.ask(pin(44, level::CURRENT));
     assert!(

@@ -114,7 +114,7 @@ fn nothing_new_is_written_until_the_upgrade_is_finalized() {
 
     let older = HandshakeInfo { feature_level: level::PREVIOUS, ..HandshakeInfo::default() };
     let refusal = bench.node.check_handshake(N3, &older, &DiskWatermark::default()).unwrap_err();
-    assert!(refusal.to_string().ends_with("upgrade it to lograft 0.7"), "{refusal}");
+    assert!(refusal.to_string().ends_with("upgrade it to lograft 0.8"), "{refusal}");
 }
 
 #[test]
