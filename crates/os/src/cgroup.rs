@@ -9,10 +9,14 @@ use crate::host::is_simulated;
 /// cgroup v1 reports "no limit" as a number just below 2^63.
 const UNLIMITED_BYTES: u64 = 1 << 62;
 
-const V1_FILES: &[&str] = &["memory.limit_in_bytes"];
+/// In cgroup v1, the line of `memory.stat` with the lowest limit of all ancestors, including those that a container cannot
+/// see.
+const V1_HIERARCHICAL: &str = "hierarchical_memory_limit ";
+
+const V1_FILES: &[&str] = &["memory.limit_in_bytes", "memory.stat"];
 const V2_FILES: &[&str] = &["memory.max", "memory.high"];
 
-/// Returns the lowest memory limit of this process's cgroup and its visible ancestors; `None` if there is none. Each
+/// Returns the lowest memory limit of this process's cgroup and its ancestors; `None` if there is none. Each
 /// call reads the limits again, because a running container can be resized.
 ///
 /// `memory.high` counts as a limit: above it, the kernel throttles a process so much that it stops responding.
@@ -25,8 +29,18 @@ pub fn memory_limit_bytes() -> Option<u64> {
 }
 
 fn lowest_limit(files: &[PathBuf]) -> Option<u64> {
-    let limits = files.iter().filter_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok());
-    limits.filter(|bytes| *bytes < UNLIMITED_BYTES).min()
+    let limit = |file| {
+        let text = fs::read_to_string(file).ok()?;
+        let number = text.lines().find_map(|line| line.strip_prefix(V1_HIERARCHICAL)).unwrap_or(&text);
+        number.trim().parse().ok()
+    };
+    files.iter().filter_map(limit).filter(|bytes| *bytes < UNLIMITED_BYTES).min()
+}
+
+/// Decodes a path of `mountinfo`, in which the kernel escapes four characters. systemd puts backslashes into the names
+/// of groups.
+fn unescape(path: &str) -> PathBuf {
+    path.replace(r"\040", " ").replace(r"\011", "\t").replace(r"\012", "\n").replace(r"\134", r"\").into()
 }
 
 /// Returns the files that may limit a process, given the contents of its `cgroup` and `mountinfo` in `/proc`.
@@ -44,8 +58,8 @@ fn limit_files(cgroups: &str, mounts: &str) -> Vec<PathBuf> {
         let mut groups = cgroups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
         let (_, group) = groups.find(|(controllers, _)| has(controllers, controller))?;
         // In a container, the root of the mount may be the container's own group.
-        let groups = Path::new(group).strip_prefix(root).ok()?.ancestors();
-        let dirs = groups.map(|group| Path::new(mount_point).join(group));
+        let groups = Path::new(group).strip_prefix(unescape(root)).ok()?.ancestors();
+        let dirs = groups.map(|group| unescape(mount_point).join(group));
         Some(dirs.flat_map(|dir| names.iter().map(move |name| dir.join(name))).collect::<Vec<_>>())
     };
     mounts.lines().filter_map(files).flatten().collect()
@@ -78,6 +92,23 @@ mod tests {
             let mounts = format!("40 36 0:36 {root} {} rw shared:9 - {kind}\n", dir.path().display());
             assert_eq!(lowest_limit(&limit_files(cgroups, &mounts)), expected, "{cgroups}");
         }
+    }
+
+    #[test]
+    fn a_container_learns_the_limit_of_a_parent_that_it_cannot_see() {
+        let dir = tempfile::tempdir().unwrap();
+        let stat = "cache 0\nhierarchical_memory_limit 512\nhierarchical_memsw_limit 256\n";
+        fs::write(dir.path().join("memory.stat"), stat).unwrap();
+        fs::write(dir.path().join("memory.limit_in_bytes"), "9223372036854771712\n").unwrap();
+        let mounts = format!("40 36 0:36 /task/1 {} ro - cgroup cgroup rw,memory\n", dir.path().display());
+        assert_eq!(lowest_limit(&limit_files("4:memory:/task/1", &mounts)), Some(512));
+    }
+
+    #[test]
+    fn the_paths_of_a_mount_are_unescaped() {
+        let mounts = r"40 36 0:36 /a\134x2db\134040.slice /c\040groups rw - cgroup2 cgroup2 rw";
+        let files = limit_files(r"0::/a\x2db\040.slice/d", mounts);
+        assert_eq!(files.first(), Some(&PathBuf::from("/c groups/d/memory.max")));
     }
 
     #[test]
