@@ -317,23 +317,27 @@ fn write_zeros(file: &File, size_bytes: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Fills `buffer` from a file that is open with `O_DIRECT`, through an aligned buffer of whole pages.
+/// Fills `buffer` from a file that is open with `O_DIRECT`, through an aligned buffer of whole sectors.
 fn read_direct(file: &File, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
-    let skipped = (offset % PAGE_BYTES as u64) as usize;
+    /// The largest sector that Linux supports. Smaller ones divide it.
+    const SECTOR_BYTES: usize = 64 << 10;
+
+    let skipped = (offset % SECTOR_BYTES as u64) as usize;
     let start = offset - skipped as u64;
     let needed = skipped + buffer.len();
-    let mut memory = vec![0; needed.next_multiple_of(PAGE_BYTES) + PAGE_BYTES];
-    let padding = memory.as_ptr().addr().wrapping_neg() % PAGE_BYTES;
-    let pages = &mut memory[padding..][..needed.next_multiple_of(PAGE_BYTES)];
+    let mut memory = vec![0; needed.next_multiple_of(SECTOR_BYTES) + SECTOR_BYTES];
+    let padding = memory.as_ptr().addr().wrapping_neg() % SECTOR_BYTES;
+    let sectors = &mut memory[padding..][..needed.next_multiple_of(SECTOR_BYTES)];
     let mut filled = 0;
     while filled < needed {
-        let count = file.read_at(&mut pages[filled..], start + filled as u64)?;
+        let count = file.read_at(&mut sectors[filled..], start + filled as u64)?;
         filled += count;
+        // A short read of whole pages goes on. Only the end of the file falls within one.
         if filled < needed && (count == 0 || !count.is_multiple_of(PAGE_BYTES)) {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
     }
-    buffer.copy_from_slice(&pages[skipped..needed]);
+    buffer.copy_from_slice(&sectors[skipped..needed]);
     Ok(())
 }
 
