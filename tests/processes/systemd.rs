@@ -84,6 +84,21 @@ async fn a_bootstrapping_node_notifies_readiness_before_its_peers_start() {
     systemd.wait_for_message("STOPPING=1");
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+fn a_node_notifies_an_abstract_socket() {
+    use std::os::linux::net::SocketAddrExt;
+
+    let name = format!("lograft-notify-{}", std::process::id());
+    let address = std::os::unix::net::SocketAddr::from_abstract_name(&name).expect("a short name");
+    let socket = UnixDatagram::bind_addr(&address).expect("a new name");
+    socket.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
+    let systemd = Systemd { socket, path: format!("@{name}").into() };
+    let mut cluster = Cluster::new(1);
+    systemd.start(&mut cluster.nodes[0]);
+    assert!(systemd.wait_for_message("READY=1").starts_with("STATUS="));
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wiped_member_notifies_readiness_only_as_a_voter() {
     let dir = tempfile::tempdir().expect("a directory");
