@@ -72,6 +72,7 @@ recoverFrom: ""
 settings: {}
 
 # Further volumes, mounts and variables of the nodes, as in a pod's spec: for example, for a CRL or a private CA.
+# A variable replaces the chart's own of that name.
 extraVolumes: []
 extraVolumeMounts: []
 extraEnv: []

@@ -113,10 +113,6 @@ backup: {{ quote .Values.backup.keySecretName }}
 
 {{- /* What the node's container shares with the one that restores its volume. */}}
 {{- define "lograft.node" -}}
-{{- $name := include "lograft.name" . }}
-{{- $namespace := .Release.Namespace }}
-{{- $scheme := include "lograft.scheme" . }}
-{{- $url := printf "%s://$(LOGRAFT_NAME).%s" $scheme (include "lograft.domain" .) }}
 {{- include "lograft.container" . }}
 resources: {{ toJson .Values.resources }}
 volumeMounts:
@@ -128,6 +124,25 @@ volumeMounts:
 {{- with .Values.backup.secretName }}
 envFrom: [{secretRef: {name: {{ quote . }}}}]
 {{- end }}
+{{- /* Of the variables with one name, only the last is kept. It can refer to all that come before it. */}}
+{{- $variables := (include "lograft.nodeVariables" . | fromYaml).env }}
+{{- $last := dict }}
+{{- range $index, $variable := $variables }}
+{{- $_ := set $last $variable.name $index }}
+{{- end }}
+env:
+  {{- range $index, $variable := $variables }}
+  {{- if eq $index (get $last $variable.name) }}
+  - {{ toJson $variable }}
+  {{- end }}
+  {{- end }}
+{{- end }}
+
+{{- define "lograft.nodeVariables" -}}
+{{- $name := include "lograft.name" . }}
+{{- $namespace := .Release.Namespace }}
+{{- $scheme := include "lograft.scheme" . }}
+{{- $url := printf "%s://$(LOGRAFT_NAME).%s" $scheme (include "lograft.domain" .) }}
 env:
   - name: LOGRAFT_NAME
     valueFrom: {fieldRef: {fieldPath: metadata.name}}
