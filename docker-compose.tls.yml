@@ -16,6 +16,13 @@ x-node: &node
   healthcheck:
     test: ["CMD", "/lograft", "health", "--ready", "--endpoints", "127.0.0.1:2381"]
 
+# With an overlay, docker-compose 1 prepares services in any order that their dependencies allow, and n1 builds the image.
+x-after-n1: &after-n1
+  <<: *node
+  depends_on:
+    certificates: {condition: service_completed_successfully}
+    n1: {condition: service_started}
+
 x-tls: &tls
   LOGRAFT_INITIAL_CLUSTER: n1=https://n1:2380,n2=https://n2:2380,n3=https://n3:2380
   LOGRAFT_LISTEN_CLIENT_URLS: "https://[::]:2379"
@@ -27,7 +34,8 @@ x-tls: &tls
 
 services:
   certificates:
-    image: lograft:${LOGRAFT_PROFILE:-dev}
+    # The same image as the nodes', under another tag, because two services must not build one tag.
+    image: lograft:${LOGRAFT_PROFILE:-dev}-certificates
     build:
       context: .
       args:
@@ -55,7 +63,7 @@ services:
       LOGRAFT_PEER_CERT_FILE: /var/lib/certs/n1.crt
       LOGRAFT_PEER_KEY_FILE: /var/lib/certs/n1.key
   n2:
-    <<: *node
+    <<: *after-n1
     volumes: ["n2-certs:/var/lib/certs:ro"]
     environment:
       <<: *tls
@@ -66,7 +74,7 @@ services:
       LOGRAFT_PEER_CERT_FILE: /var/lib/certs/n2.crt
       LOGRAFT_PEER_KEY_FILE: /var/lib/certs/n2.key
   n3:
-    <<: *node
+    <<: *after-n1
     volumes: ["n3-certs:/var/lib/certs:ro"]
     environment:
       <<: *tls

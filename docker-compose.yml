@@ -17,10 +17,8 @@
 
 x-node: &node
   image: lograft:${LOGRAFT_PROFILE:-dev}
-  build:
-    context: .
-    args:
-      PROFILE: ${LOGRAFT_PROFILE:-dev}
+  # n1 builds the image for all. Services that build the same tag at once fail with containerd's image store.
+  pull_policy: never
   restart: unless-stopped
   # On SIGTERM, the node drains requests and flushes its log. That takes well under a second unless the disk is slow.
   stop_grace_period: 30s
@@ -46,6 +44,10 @@ x-cluster: &cluster
 services:
   n1:
     <<: *node
+    build:
+      context: .
+      args:
+        PROFILE: ${LOGRAFT_PROFILE:-dev}
     container_name: ${LOGRAFT_CONTAINER_PREFIX:-lograft}-n1
     hostname: n1
     ports: ["127.0.0.1:${LOGRAFT_N1_PORT:-2379}:2379"]

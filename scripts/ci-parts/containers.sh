@@ -134,6 +134,7 @@ start_containers() {
     step "the image, which runs as a numeric user"
     "$REPO/scripts/release-parts/image" --tag "$LOGRAFT_PROFILE" ${LOGRAFT_DYNAMIC:+--libraries} "$lograft" ${LOGRAFT:+"$LOGRAFT"}
     [[ "$(docker inspect --format '{{.Config.User}}' "lograft:$LOGRAFT_PROFILE")" == 65532:65532 ]]
+    docker tag "lograft:$LOGRAFT_PROFILE" "lograft:$LOGRAFT_PROFILE-certificates"
 
     step "docker-compose up: three nodes become healthy"
     compose up --detach >"$work/up.log" 2>&1 || { cat "$work/up.log" >&2; exit 1; }
