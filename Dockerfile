@@ -62,12 +62,12 @@ VOLUME /var/lib/lograft
 EXPOSE 2379 2380
 
 # In a container, the node listens on all interfaces. A cluster must also set names and advertised addresses, as in
-# docker-compose.yml. Flags override these variables, which override a config file.
-ENV LOGRAFT_DATA_DIR=/var/lib/lograft \
-    LOGRAFT_LISTEN_CLIENT_URLS=http://[::]:2379 \
-    LOGRAFT_ADVERTISE_CLIENT_URLS=http://127.0.0.1:2379 \
-    LOGRAFT_LISTEN_PEER_URLS=http://[::]:2380 \
-    LOGRAFT_INITIAL_ADVERTISE_PEER_URLS=http://127.0.0.1:2380
+# docker-compose.yml. These are the image's defaults: a flag, a LOGRAFT_ variable or a config file overrides each.
+ENV LOGRAFT_IMAGE_DATA_DIR=/var/lib/lograft \
+    LOGRAFT_IMAGE_LISTEN_CLIENT_URLS=http://[::]:2379 \
+    LOGRAFT_IMAGE_ADVERTISE_CLIENT_URLS=http://127.0.0.1:2379 \
+    LOGRAFT_IMAGE_LISTEN_PEER_URLS=http://[::]:2380 \
+    LOGRAFT_IMAGE_INITIAL_ADVERTISE_PEER_URLS=http://127.0.0.1:2380
 
 # Liveness, not readiness: Docker Swarm publishes only the names of healthy containers, and members need each other's.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=10s --retries=3 \

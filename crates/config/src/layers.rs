@@ -1,4 +1,5 @@
-//! Merges flags, environment and file, in that order of precedence, and tracks the source of each value.
+//! Merges flags, environment, file and the defaults of an image, in that order of precedence, and tracks the source of
+//! each value.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -58,6 +59,8 @@ pub(super) struct SettingValue {
 #[derive(Clone, Debug, Default)]
 pub struct Layers {
     pub(super) given: BTreeMap<&'static str, SettingValue>,
+    /// The data directory of the container's image, whether or not another layer overrides it.
+    pub(super) image_data_dir: Option<PathBuf>,
 }
 
 impl Layers {
@@ -74,7 +77,7 @@ impl Layers {
         let flag = flags.iter().find(|(name, _)| name == CONFIG_FILE_SETTING).map(|(_, path)| path.clone());
         let path = match flag {
             Some(path) => Some(path),
-            None => from_env(CONFIG_FILE_SETTING, env)?.map(|given| given.text),
+            None => from_env(CONFIG_FILE_SETTING, env_name, env)?.map(|given| given.text),
         };
         let Some(path) = path.map(PathBuf::from) else { return Self::merge(flags, env, None) };
         match lograft_types::file::read_text(&path, Limit::SETTINGS) {
@@ -92,20 +95,23 @@ impl Layers {
         env: &dyn Fn(&str) -> Option<OsString>,
         file: Option<(&Path, &str)>,
     ) -> Result<Self, ConfigError> {
-        // Apply the layers from lowest to highest precedence: file, environment, flags.
         let mut given = match file {
             Some((path, text)) => from_file(path, text)?,
             None => BTreeMap::new(),
         };
         for setting in SETTINGS {
-            if let Some(found) = from_env(setting.name, env)? {
+            if let Some(found) = from_env(setting.name, image_env_name, env)? {
+                given.entry(setting.name).or_insert(found);
+            }
+            if let Some(found) = from_env(setting.name, env_name, env)? {
                 given.insert(setting.name, found);
             }
             if let Some((_, text)) = flags.iter().find(|(name, _)| name == setting.name) {
                 given.insert(setting.name, SettingValue { text: text.clone(), origin: SettingSource::Flag });
             }
         }
-        let layers = Self { given };
+        let image_data_dir = from_env("data-dir", image_env_name, env)?.map(|found| found.text.into());
+        let layers = Self { given, image_data_dir };
         layers.check_file_names()?;
         Ok(layers)
     }
@@ -193,11 +199,17 @@ fn setting(name: &str) -> Option<&'static Setting> {
     SETTINGS.iter().find(|setting| setting.name == name)
 }
 
+/// The variable in which an image sets its default for a setting. An ordinary variable would override the user's file.
+fn image_env_name(setting: &str) -> String {
+    env_name(&format!("image-{setting}"))
+}
+
 fn from_env(
     setting: &'static str,
+    variable_of: fn(&str) -> String,
     env: &dyn Fn(&str) -> Option<OsString>,
 ) -> Result<Option<SettingValue>, ConfigError> {
-    let variable = env_name(setting);
+    let variable = variable_of(setting);
     // Treat an empty variable as unset, because Compose files and shells expand missing values to empty strings.
     let Some(value) = env(&variable).filter(|value| !value.is_empty()) else { return Ok(None) };
     let origin = SettingSource::Env(variable);

@@ -20,7 +20,7 @@ use super::HttpUrl;
 use super::behavior;
 use super::cluster::InitialCluster;
 use super::error::ConfigError;
-use super::layers::Layers;
+use super::layers::{Layers, SettingSource};
 use super::limits;
 use super::listeners::{PortOptions, Purpose};
 use super::network::{Network, VerbatimUrls};
@@ -300,6 +300,9 @@ impl ServerConfig {
             Some(given) => Directory::locate(given.text.clone().into()),
             None => PathBuf::from(format!("./{name}.lograft")),
         };
+        if will_serve {
+            check_image_data_dir(layers, &data_dir)?;
+        }
         let network = Network::read(layers, &name, will_serve)?;
         Self::new(layers, name, data_dir, network)?.validated(layers)
     }
@@ -381,6 +384,24 @@ impl ServerConfig {
             explicit: layers.explicit().map(|(setting, _)| setting.name).collect(),
         })
     }
+}
+
+/// Refuses to start empty in the directory of the configuration file while the image's directory has data. The image of
+/// an earlier release ignored the file's, so that is where the node's data is.
+fn check_image_data_dir(layers: &Layers, data_dir: &Path) -> Result<(), ConfigError> {
+    let is_from_file =
+        layers.given("data-dir").is_some_and(|given| matches!(given.origin, SettingSource::File { .. }));
+    let Some(of_image) = layers.image_data_dir.clone().map(Directory::locate) else { return Ok(()) };
+    if !is_from_file || Directory::has_data(data_dir) || !Directory::has_data(&of_image) {
+        return Ok(());
+    }
+    let empty = data_dir.display();
+    let used = of_image.display();
+    let why = format!(
+        "{empty} is empty, but the image's directory {used} has a node's data: move the data to {empty}, or \
+         remove data-dir from the file; to start empty, give --data-dir {empty}"
+    );
+    Err(layers.invalid("data-dir", why))
 }
 
 /// Parses `--auto-finalize-after`. It rejects 0, which could mean "never" as well as "at once".

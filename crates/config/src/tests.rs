@@ -650,3 +650,31 @@ fn the_request_limit_also_limits_values_unless_they_have_their_own() {
     let both = config(&[("max-request-bytes", "8MiB"), ("max-value-bytes", "100")]).unwrap();
     assert_eq!(both.limits.max_value_bytes, 100);
 }
+
+#[test]
+fn the_defaults_of_an_image_rank_below_the_file() {
+    let image = ("LOGRAFT_IMAGE_NAME", "image");
+    let name = |env: &[(&str, &str)], file| merge(&[], env, file).unwrap().text("name").to_owned();
+    assert_eq!(name(&[image], None), "image");
+    assert_eq!(name(&[image], Some("name = 'file'")), "file");
+    assert_eq!(name(&[image, ("LOGRAFT_NAME", "env")], Some("name = 'file'")), "env");
+}
+
+#[test]
+fn a_node_does_not_start_empty_beside_its_data_in_the_directory_of_the_image() {
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let [of_image, of_file] = dirs.each_ref().map(|dir| dir.path().to_str().unwrap());
+    let file = format!("data-dir = '{of_file}'");
+    let read = |flags: &[(&str, &str)]| {
+        let layers = merge(flags, &[("LOGRAFT_IMAGE_DATA_DIR", of_image)], Some(&file))?;
+        ServerConfig::from_layers(&layers).map(|config| config.data_dir)
+    };
+    assert_eq!(read(&[]).unwrap(), Path::new(of_file));
+
+    std::fs::write(dirs[0].path().join("meta.json"), "{}").unwrap();
+    assert_contains(&read(&[]).unwrap_err().to_string(), &[of_image, of_file]);
+    assert_eq!(read(&[("data-dir", of_file)]).unwrap(), Path::new(of_file));
+
+    std::fs::write(dirs[1].path().join("meta.json"), "{}").unwrap();
+    assert_eq!(read(&[]).unwrap(), Path::new(of_file));
+}
