@@ -137,11 +137,19 @@ fn read_log(
     let roster = match numbered_files(os, snap_dir, ".snap")?.iter().rfind(|(_, index)| *index <= state.index)
     {
         Some((path, index)) => Roster::decode(&read_file(os, path)?, *index)?,
+        // etcd 3.8 writes no `.snap` files. Since 3.6, the database decides who is a member.
+        None if state.minor_version >= Some(6) => {
+            Roster { index: state.index, members: state.members.clone(), ..Roster::default() }
+        }
         None => Roster::default(),
     };
-    let first = segments.iter().rposition(|(_, index)| *index <= roster.index);
-    let first =
-        first.ok_or_else(|| corrupt(format!("the start of the log is not in {}", wal_dir.display())))?;
+    let first = segments.iter().rposition(|(_, index)| *index <= roster.index).ok_or_else(|| {
+        corrupt(format!(
+            "the start of the log is not in {}, and no .snap file in {} replaces it",
+            wal_dir.display(),
+            snap_dir.display()
+        ))
+    })?;
     let mut wal = Wal::after(state.index);
     for (number, (path, _)) in segments.iter().enumerate().skip(first) {
         wal.read(&open_file(os, path)?, number + 1 == segments.len())?;

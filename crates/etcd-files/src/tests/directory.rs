@@ -68,3 +68,28 @@ fn a_corrupt_raft_snapshot_is_refused() {
     os.write_file(path, &bytes).unwrap();
     assert_refused(read_member(&os), ".snap file is invalid");
 }
+
+#[test]
+fn a_directory_of_etcd_3_8_needs_no_raft_snapshot() {
+    let os = unpack("led");
+    let expected = read_member(&os).unwrap();
+    let dir = Path::new("/member/snap");
+    for name in os.list(dir).unwrap().iter().filter(|name| *name != "db") {
+        os.remove(&dir.join(name)).unwrap();
+    }
+    let mut database = os.read_file(&dir.join("db"), usize::MAX).unwrap();
+    let version = b"clusterVersion3.5";
+    while let Some(at) = database.windows(version.len()).position(|window| window == version) {
+        database[at + version.len() - 1] = b'8';
+    }
+    os.write_file(&dir.join("db"), &database).unwrap();
+    // As after a purge, the first segment does not begin the log.
+    let wal = Path::new("/member/wal");
+    let later = wal.join("0000000000000001-0000000000000003.wal");
+    os.rename(&wal.join("0000000000000000-0000000000000000.wal"), &later).unwrap();
+
+    let read = read_member(&os).unwrap();
+    let ids = |data: &MemberData| data.members.iter().map(|member| member.id).collect::<Vec<_>>();
+    assert_eq!((ids(&read), read.last), (ids(&expected), expected.last));
+    assert!(!read.members.is_empty());
+}
