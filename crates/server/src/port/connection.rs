@@ -117,6 +117,12 @@ impl Default for Timeouts {
 /// 16,384 frames of 16 KiB allow for 256 MiB in transit. The library's default allows for 16 MiB.
 const MAX_LATE_FRAMES: usize = 16 << 10;
 
+/// How many requests a client may cancel before the node has taken them from the connection, if that is more than it may
+/// have open. Beyond it, the HTTP library assumes a flood of resets, and closes the connection.
+///
+/// While a node stands still for a moment, every call that is in flight may time out. The library's default is 20.
+const MIN_EARLY_RESETS: u32 = 1024;
+
 /// How many bytes of an unread response the HTTP library buffers per stream.
 ///
 /// 64 KiB adds up to 625 MiB if ten thousand clients stop reading their watches. The library's default is 400 KiB.
@@ -143,6 +149,7 @@ fn http(max_streams: u32, usage: &Arc<ConnectionUsage>, unread_timeout: Duration
         .keep_alive_interval(KEEPALIVE)
         .keep_alive_timeout(KEEPALIVE)
         .max_concurrent_streams(max_streams)
+        .max_pending_accept_reset_streams(max_streams.max(MIN_EARLY_RESETS) as usize)
         .max_local_error_reset_streams(MAX_LATE_FRAMES)
         .max_send_buf_size(SEND_BUFFER_BYTES)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)

@@ -54,6 +54,24 @@ async fn a_grpc_path_with_another_content_type_has_a_reason() {
     assert_eq!(request.send(&port).await.read().await.unwrap().reason, Some(Reason::InvalidRequest));
 }
 
+/// The test and the port share one thread, so the port finds all frames at once, like a node that has stood still.
+#[tokio::test]
+async fn calls_that_are_canceled_before_the_node_reads_them_cut_no_connection() {
+    let (port, _) = port().await;
+    let mut connection = Http2Connection::open(port.address).await;
+    let request = RawRequest::http(Protocol::Http2, "GET", "/livez", Vec::new());
+    let mut calls = Vec::new();
+    for _ in 0..500 {
+        calls.push(connection.begin(&request).await);
+    }
+    for (_, mut body) in calls {
+        body.send_reset(h2::Reason::CANCEL);
+    }
+    let (response, mut body) = connection.begin(&request).await;
+    body.send_data(bytes::Bytes::new(), true).unwrap();
+    assert!(response.await.is_ok());
+}
+
 /// `docs/reference/errors.md` lists these responses.
 #[tokio::test]
 async fn the_http_library_rejects_a_head_that_it_cannot_parse() {
