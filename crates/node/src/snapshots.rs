@@ -7,7 +7,7 @@
 //! durable locally. Replicas may share a disk, so they stagger their writes, with the leader last. The stagger delay is
 //! capped so that it does not delay the following snapshot.
 //!
-//! The node keeps two snapshots, or one if its disk is full. The log keeps all entries after the older one, and up to a
+//! The node keeps two snapshots, or one if its disk is short of space. The log keeps all entries after the older one, and up to a
 //! fifth of the state size before it for lagging peers.
 //!
 //! A snapshot may turn out to be corrupt when it is scrubbed, sent or read for a backup. The node still has the state
@@ -127,6 +127,10 @@ pub(crate) struct Snapshots {
     space_is_low: bool,
     /// Whether disk space is so low that the node may soon accept only deletes.
     space_is_critical: bool,
+    /// Whether the disk has no space for the older snapshot, nor for entries that only lagging peers need.
+    drops_spares: bool,
+    /// Whether the last measurement found too little space for the next snapshot.
+    was_short: bool,
     /// The bytes of entries appended to the log in the current second and in the previous second.
     appended_bytes: (u64, u64),
 }
@@ -361,7 +365,7 @@ impl Snapshots {
 
     /// Records that a snapshot was written, flushed and renamed to its final file name. The snapshot is retained only
     /// if it is the newest one and the log still has all entries that follow it.
-    pub(crate) fn written(&mut self, info: SnapshotInfo, view: ClusterView<'_>, credit: &LogCredit) {
+    pub(crate) fn written(&mut self, info: SnapshotInfo, view: ClusterView<'_>) {
         let (last, _) = self.end_writing();
         assert_eq!(info.last, last, "the written snapshot must be the requested one");
         info!(
@@ -374,7 +378,7 @@ impl Snapshots {
         let reached = view.raft.first_index() <= info.last.index.next();
         if reached && self.newest().is_none_or(|newest| newest.last.index < info.last.index) {
             self.files.insert(0, info);
-            self.files.truncate(retention_count(credit));
+            self.keep_newest();
         }
         self.prune();
     }
@@ -485,23 +489,16 @@ impl Snapshots {
 
     /// Returns the last index that log compaction may discard. This is the index of the older retained snapshot,
     /// lowered to keep some entries for lagging peers and for snapshot transfers in progress.
-    pub(crate) fn covered_prefix(
-        &mut self,
-        view: ClusterView<'_>,
-        state_bytes: u64,
-        credit: &LogCredit,
-    ) -> Option<LogIndex> {
+    pub(crate) fn covered_prefix(&mut self, view: ClusterView<'_>, state_bytes: u64) -> Option<LogIndex> {
         let index = |position: usize| self.files.get(position).map(|file| file.last.index);
         let newest = index(0)?;
-        let older = index(retention_count(credit) - 1)?;
+        let older = index(self.retention_count() - 1)?;
         let grown_bytes = view.raft.log_bytes_after(newest);
-        let tail_bytes = match credit.takes_commands() {
-            true => (state_bytes / TAIL_DIVISOR).saturating_sub(grown_bytes),
-            false => 0,
-        };
+        let tail_bytes =
+            if self.drops_spares { 0 } else { (state_bytes / TAIL_DIVISOR).saturating_sub(grown_bytes) };
         let mut through = view.raft.index_before(older, tail_bytes);
         // Followers keep these entries too, because any of them may have to continue the backup.
-        if !self.space_is_low && credit.takes_commands() && view.config.settings.min_log_bytes > 0 {
+        if !self.space_is_low && view.config.settings.min_log_bytes > 0 {
             through = through
                 .min(view.raft.index_before(view.raft.last().index, view.config.settings.min_log_bytes));
         }
@@ -585,14 +582,14 @@ impl Snapshots {
     }
 
     /// Records an installed snapshot. An older snapshot is kept only if the log still has all entries after it.
-    pub(crate) fn installed(&mut self, info: SnapshotInfo, view: ClusterView<'_>, credit: &LogCredit) {
+    pub(crate) fn installed(&mut self, info: SnapshotInfo, view: ClusterView<'_>) {
         let index = info.last.index.get();
         let keys = info.keys;
         info!(node = %view.config.name, index, keys, "installing a snapshot");
         let log_start = view.raft.first_index().prev().unwrap_or_default();
         self.files.retain(|file| file.last.index >= log_start);
         self.files.insert(0, info);
-        self.files.truncate(retention_count(credit));
+        self.keep_newest();
         self.since = Growth::default();
         match &mut self.stage {
             SnapshotStage::Idle => {}
@@ -606,26 +603,56 @@ impl Snapshots {
         self.space_is_critical
     }
 
-    /// Handles a measurement of free disk space. If too little space is free for the next snapshot plus two log
-    /// segments, the node accepts only deletes. Otherwise that restriction is lifted.
+    /// How many snapshots to keep.
+    const fn retention_count(&self) -> usize {
+        if self.drops_spares { 1 } else { RETAINED_SNAPSHOTS }
+    }
+
+    fn keep_newest(&mut self) {
+        self.files.truncate(self.retention_count());
+    }
+
+    /// An estimate of the disk space that is free once only the newest snapshot and the log after it are left. That may
+    /// be the snapshot which is being written.
+    fn spare_bytes(&self, raft: &Raft) -> u64 {
+        let kept = usize::from(!matches!(self.stage, SnapshotStage::Writing { .. }));
+        let files: u64 = self.files.iter().skip(kept).map(|file| file.size_bytes).sum();
+        let log_start = raft.first_index().prev().unwrap_or_default();
+        let newest = self.newest().map_or(log_start, |newest| newest.last.index.max(log_start));
+        files + raft.log_bytes_after(log_start).saturating_sub(raft.log_bytes_after(newest))
+    }
+
+    /// Handles a measurement of free disk space. If too little is free for the next snapshot plus two log segments, the
+    /// node drops its spare files. It accepts only deletes if that cannot help, or has not by the next measurement.
     pub(crate) fn space_measured(
         &mut self,
         free_bytes: u64,
         unfinished_bytes: u64,
         state_bytes: u64,
         credit: &mut LogCredit,
-        config: &NodeConfig,
+        view: ClusterView<'_>,
     ) {
+        let config = view.config;
         let file_bytes = state_bytes / 50 * 51 + (64 << 10);
         // A snapshot in progress needs space only for its unwritten part.
         let needed_bytes = file_bytes.saturating_sub(unfinished_bytes) + 2 * credit.segment_bytes();
         self.space_is_low = free_bytes < 2 * needed_bytes;
         self.space_is_critical = free_bytes < needed_bytes + needed_bytes / 2;
         let is_short = free_bytes < needed_bytes;
-        if !credit.set_space_is_short(is_short) {
+        let was_short = std::mem::replace(&mut self.was_short, is_short);
+        let refuses = is_short && (was_short || free_bytes + self.spare_bytes(view.raft) < needed_bytes);
+
+        // The spares return only once there is space for the older snapshot, and for the log that follows it.
+        self.drops_spares = is_short || self.drops_spares && free_bytes < needed_bytes + 2 * file_bytes;
+        if is_short && !was_short {
+            self.keep_newest();
+            self.prune();
+        }
+
+        if !credit.set_space_is_short(refuses) {
             return;
         }
-        if is_short {
+        if refuses {
             mark!(SnapshotSpaceLow);
             warn!(
                 node = %config.name,
@@ -633,17 +660,10 @@ impl Snapshots {
                 needed_bytes,
                 "the disk is nearly full: accepting only deletes until there is space for the next snapshot"
             );
-            self.files.truncate(retention_count(credit));
-            self.prune();
         } else {
             info!(node = %config.name, free_bytes, "the disk has space again: accepting writes");
         }
     }
-}
-
-/// How many snapshots to keep. When the disk is nearly full, the older one is deleted to free space for the next.
-fn retention_count(credit: &LogCredit) -> usize {
-    if credit.takes_commands() { RETAINED_SNAPSHOTS } else { 1 }
 }
 
 /// Whether a consistent snapshot can be taken: the store is loaded, and the membership at its applied index is known.

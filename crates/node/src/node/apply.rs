@@ -158,7 +158,7 @@ impl Node {
         self.peers.members_changed(&self.memberships);
         effects.discarded = Some(self.applier.begin_replacing(file.id, outline.clone()));
         effects.load_snapshot = Some(file.id);
-        self.snapshots.installed(*file, view!(self), &self.credit);
+        self.snapshots.installed(*file, view!(self));
     }
 
     pub(super) fn on_snapshot_too_large(&self, id: SnapshotId, error: OutOfMemory, effects: &mut Effects) {

@@ -24,7 +24,7 @@ impl Node {
                 self.compact_through(through, effects);
             }
             let state_bytes = self.store().size_bytes();
-            if let Some(through) = self.snapshots.covered_prefix(view!(self), state_bytes, &self.credit) {
+            if let Some(through) = self.snapshots.covered_prefix(view!(self), state_bytes) {
                 self.compact_through(through, effects);
             }
         }
@@ -72,7 +72,7 @@ impl Node {
         effects: &mut Effects,
     ) {
         match result {
-            Ok(info) => self.snapshots.written(info, view!(self), &self.credit),
+            Ok(info) => self.snapshots.written(info, view!(self)),
             Err(_) if self.snapshots.is_write_superseded() => self.snapshots.write_cancelled(),
             Err(reason) => {
                 self.snapshots.not_written(&reason, &self.config);
@@ -151,7 +151,7 @@ impl Node {
             unfinished_bytes,
             state_bytes,
             &mut self.credit,
-            &self.config,
+            view!(self),
         );
         let needs_space = self.snapshots.space_is_critical() || self.space_blocker().is_some();
         if self.trim_history(Trigger::Disk { needs_space }, effects) {

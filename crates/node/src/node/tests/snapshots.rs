@@ -498,7 +498,7 @@ fn an_abandoned_transfer_releases_no_entries_that_another_one_needs() {
     let tail = bench.compact.expect("10 entries of 128 MiB are more than n3 may hold");
     assert!(tail <= LogIndex::new(10));
     for index in [18, 20] {
-        bench.node.snapshots.installed(info(id(index)), view!(bench.node), &bench.node.credit);
+        bench.node.snapshots.installed(info(id(index)), view!(bench.node));
     }
     bench.ticks(100);
     assert_eq!(bench.compact, Some(LogIndex::new(15)), "the entries for n2 are held");

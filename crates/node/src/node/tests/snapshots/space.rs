@@ -86,6 +86,22 @@ fn a_disk_that_is_nearly_full_keeps_one_snapshot_and_the_log_after_it() {
     assert_eq!(bench.compact.take(), Some(LogIndex::new(6)));
 }
 
+#[test]
+fn spare_files_are_dropped_before_any_write_is_refused() {
+    for has_helped in [true, false] {
+        let mut bench = with_files(&[N1], &[6, 4], (4, 8), 8);
+        let needed = bench.node.store().size_bytes() / 50 * 51 + (64 << 10) + (2 << 20);
+        bench.turn([Event::Space { unfinished_bytes: 0, free_bytes: needed - 1 }]);
+        assert!(!bench.node.status().disk_full);
+        assert_eq!(bench.retained_snapshots.take(), Some(vec![LogIndex::new(6)]));
+        assert_eq!(bench.compact.take(), Some(LogIndex::new(6)));
+
+        let free_bytes = if has_helped { needed } else { needed - 1 };
+        bench.turn([Event::Space { unfinished_bytes: 0, free_bytes }]);
+        assert_eq!(bench.node.status().disk_full, !has_helped);
+    }
+}
+
 fn by(user: &str, command: Command) -> Command {
     Command::Authenticated(UserRef::User(user.to_owned()), Box::new(command))
 }
