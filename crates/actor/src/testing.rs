@@ -308,6 +308,7 @@ impl State {
             feature_level: level::CURRENT,
             auto_finalize_in_ms: None,
             is_finalizing: false,
+            peer_auth_obstacle: None,
             has_data: true,
             vote: lograft_node::health::readiness::Vote::Voter,
             configuration_index: LogIndex::new(2),

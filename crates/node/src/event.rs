@@ -12,7 +12,7 @@ use lograft_types::{
 
 use crate::applier::{AppliedEntry, Load, LongEntry};
 use crate::health::halt::HaltReason;
-use crate::peers::handshakes::{HandshakeInfo, Process};
+use crate::peers::handshakes::{HandshakeInfo, Process, Proofs};
 use crate::peers::messages::{Envelope, PeerMessage, PeerRequest, PeerResponse};
 use crate::peers::stale_directory::DiskWatermark;
 use crate::requests::pending::RequestSource;
@@ -220,6 +220,13 @@ pub enum Event {
         envelope: Envelope,
         /// How large a state the peer can hold; 0 if it has no limit.
         capacity_bytes: u64,
+    },
+    /// A peer has reported which members it would refuse if authentication were enabled.
+    PeerProofs {
+        /// The sender and the recipient.
+        envelope: Envelope,
+        /// The report, and whether it had a proof itself.
+        proofs: Proofs,
     },
     /// A peer reports that this node was removed from the cluster.
     Removed {

@@ -73,7 +73,7 @@ pub use node::Node;
 #[cfg(any(test, fuzzing))]
 pub use node::fuzzing;
 pub use peers::dismissal::{Dismissal, explain_conflict, explain_successor};
-pub use peers::handshakes::{HandshakeInfo, MAX_HANDSHAKE_BYTES, Process};
+pub use peers::handshakes::{HandshakeInfo, MAX_HANDSHAKE_BYTES, Process, Proofs};
 pub use peers::identity::check_cluster;
 pub use peers::log_history::AnnouncedLog;
 pub use peers::messages::{

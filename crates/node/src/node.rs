@@ -335,6 +335,11 @@ impl Node {
             }
             Event::Memory { budget, used_bytes } => self.on_memory(budget, used_bytes, effects),
             Event::PeerMemory { envelope, capacity_bytes } => self.on_peer_memory(&envelope, capacity_bytes),
+            Event::PeerProofs { envelope, proofs } => {
+                if identity::check_sender(view!(self), &envelope).is_ok() {
+                    self.peers.record_proofs(envelope.from, proofs);
+                }
+            }
             // An entry that a peer needs cannot be read from the log.
             Event::EntryCorrupt { index, reason } => self.on_entry_corrupt(index, reason, effects),
             // This node is no longer a member.
@@ -590,6 +595,7 @@ impl Node {
             feature_level: committed.feature_level,
             auto_finalize_in_ms: self.finalize_timer.left_ms(),
             is_finalizing: committed.index > LogIndex::ZERO && latest.feature_level > committed.feature_level,
+            peer_auth_obstacle: identity::check_proofs(view!(self)).err(),
             has_data: self.lag_monitor.has_data(self.applied()),
             vote: Vote::new(self.config.identity.node, committed, latest),
             configuration_index: committed.index,

@@ -8,6 +8,7 @@
 //! reached whom.
 
 mod auth;
+mod channel;
 mod contacts;
 mod dialback;
 mod dialer;

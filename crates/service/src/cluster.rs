@@ -179,6 +179,7 @@ impl Service {
             if node.disk_full { blocking(measure).await } else { (None, Vec::new()) };
         let mut warnings = self.0.environment.warnings();
         warnings.extend(self.0.node.auth().and_then(|access| management::expiry_warning(&access)));
+        warnings.extend(node.peer_auth_obstacle.clone());
         warnings.extend(self.handle().metrics().refusals().warnings());
         let is_exposed = |port: &PortStatus| port.audience == "clients" && !port.is_tls;
         if self.settings().allows_plaintext_auth

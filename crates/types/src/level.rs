@@ -102,6 +102,14 @@ pub enum Feature {
     Annotations,
     /// The history divides its limit among folders, and not among the first words of keys.
     HistoryByFolder,
+    /// A member proves itself in each call, and no longer for a whole connection.
+    CallProofs,
+    /// The history keeps what a deletion or an import has replaced for a day.
+    UndoForADay,
+    /// A restore counts the time since its backup against the TTLs of keys.
+    RestoreAgesKeys,
+    /// A data directory records that its continuous backup has worked.
+    BackupMarker,
 }
 
 impl Feature {
@@ -122,6 +130,7 @@ impl Feature {
             | Self::Purge
             | Self::Annotations
             | Self::HistoryByFolder => 6,
+            Self::CallProofs | Self::UndoForADay | Self::RestoreAgesKeys | Self::BackupMarker => 7,
         }
     }
 

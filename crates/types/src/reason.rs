@@ -111,7 +111,7 @@ reasons! {
     PermissionNotGranted = "PERMISSION_NOT_GRANTED",
     /// A login is not possible, because authentication is disabled.
     AuthDisabled = "AUTH_DISABLED",
-    /// The change would lock out the caller or all operators.
+    /// The change would lock out the caller, all operators or a member.
     WouldLockOut = "WOULD_LOCK_OUT",
     /// Roles, users and tokens have reached their size limit, or there would be too many rate limits.
     AuthStateFull = "AUTH_STATE_FULL",

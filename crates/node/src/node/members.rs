@@ -156,6 +156,12 @@ impl Node {
             );
         }
         let plan = self.reconfiguration.plan(view!(self), changes)?;
+        if changes.contains(&MemberChange::FinalizeUpgrade)
+            && matches!(plan, Plan::Change(_))
+            && self.store().enabled_access().is_some()
+        {
+            identity::check_proofs(view!(self))?;
+        }
         if let Plan::Change(next) = &plan
             && self.promotes_too_small(next)
         {

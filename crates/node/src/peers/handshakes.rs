@@ -113,6 +113,15 @@ impl Process {
     }
 }
 
+/// Whose calls lack the proof that a peer port without certificates requires once authentication is enabled.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Proofs {
+    /// Whether the peer's calls to this node lack it.
+    pub is_unproven: bool,
+    /// The members whose calls to the peer lack it.
+    pub unproven: Vec<NodeId>,
+}
+
 /// A process that was rejected because it runs with a copy of a member's data directory.
 #[derive(Debug)]
 struct RefusedProcess {
@@ -158,6 +167,7 @@ struct PeerRecord {
     watermark: DiskWatermark,
     /// When the peer's last message arrived; `None` once a connection to it has broken.
     last_contact_ms: Option<u64>,
+    proofs: Proofs,
 }
 
 impl Peers {
@@ -204,7 +214,8 @@ impl Peers {
         let (watermark, last_contact_ms) =
             known.filter(|known| known.0.incarnation == watermark.incarnation).unwrap_or((watermark, None));
         let handshake = self.handshakes;
-        self.records.insert(id, PeerRecord { handshake_info, handshake, watermark, last_contact_ms });
+        let proofs = Proofs::default();
+        self.records.insert(id, PeerRecord { handshake_info, handshake, watermark, last_contact_ms, proofs });
         self.members_changed(memberships);
     }
 
@@ -252,6 +263,17 @@ impl Peers {
                 watermark.acknowledged = EntryId::new(term, index);
             }
         }
+    }
+
+    pub(crate) fn record_proofs(&mut self, id: NodeId, proofs: Proofs) {
+        if let Some(known) = self.records.get_mut(&id) {
+            known.proofs = proofs;
+        }
+    }
+
+    /// The last report of peer `id` since its last handshake.
+    pub(crate) fn proofs(&self, id: NodeId) -> Option<&Proofs> {
+        self.records.get(&id).map(|known| &known.proofs)
     }
 
     /// Records that a connection to node `id` broke, so its process may have exited.

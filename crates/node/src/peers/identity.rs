@@ -53,6 +53,27 @@ pub(crate) fn requires_peer_auth(view: ClusterView<'_>, store: &Store) -> bool {
     is_alone || Feature::Dialback.is_enabled_at(level)
 }
 
+/// Checks that the running members would accept each other's calls if authentication were enabled.
+pub(crate) fn check_proofs(view: ClusterView<'_>) -> Result<(), String> {
+    for member in view.latest().members.iter().filter(|member| view.is_connected(member.id)) {
+        let Some(proofs) = view.peers.proofs(member.id) else { continue };
+        let (responder, caller) = if proofs.is_unproven {
+            (view.id(), member.id)
+        } else if let Some(caller) = proofs.unproven.iter().find(|id| view.latest().member(**id).is_some()) {
+            (member.id, *caller)
+        } else {
+            continue;
+        };
+        return Err(format!(
+            "with authentication, {} would refuse {}, whose calls arrive without a valid proof of membership: a proxy \
+             between members must pass on the header lograft-proof, and needs lograft 0.8 or later on all of them",
+            view.name_of(responder),
+            view.name_of(caller)
+        ));
+    }
+    Ok(())
+}
+
 /// Checks that a message is addressed to this node, that its sender was not removed, and that the sender runs with the
 /// data directory whose ID the configuration records for it.
 pub(crate) fn check_sender(view: ClusterView<'_>, envelope: &Envelope) -> Result<(), Refusal> {

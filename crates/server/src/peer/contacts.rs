@@ -31,6 +31,8 @@ struct Record {
     refusals: BTreeMap<NodeId, (Instant, String)>,
     /// The peers whose handshake this node has accepted, with the URL that each has dialed; `None` for a tunnel.
     callers: BTreeMap<NodeId, Option<String>>,
+    /// The linked peers whose last call had no valid proof.
+    unproven: BTreeSet<NodeId>,
     /// Whether a peer or the node itself has ever reached this process without a tunnel.
     was_reached: bool,
     /// Why the node's last dial of its own URL has failed.
@@ -65,6 +67,7 @@ impl Contacts {
     pub(super) fn unlinked(&self, peer: NodeId) {
         self.0.send_modify(|record| {
             record.linked.remove(&peer);
+            record.unproven.remove(&peer);
         });
     }
 
@@ -85,6 +88,23 @@ impl Contacts {
             record.was_reached |= url.is_some();
             record.callers.insert(peer, url);
         });
+    }
+
+    /// Records whether a call of `peer` had a valid proof. The lack of one counts only once this node has a link to the
+    /// peer, because dialing it makes its ticket valid.
+    pub(super) fn record_proof(&self, peer: NodeId, is_proven: bool) {
+        self.0.send_if_modified(|record| {
+            if is_proven || !record.linked.contains(&peer) {
+                record.unproven.remove(&peer)
+            } else {
+                record.unproven.insert(peer)
+            }
+        });
+    }
+
+    /// The peers that this node would refuse if authentication were enabled.
+    pub(super) fn unproven(&self) -> Vec<NodeId> {
+        self.0.borrow().unproven.iter().copied().collect()
     }
 
     pub(crate) fn dialed_itself(&self, result: Result<(), String>) {
@@ -160,6 +180,21 @@ mod tests {
         contacts.linked(N2);
         contacts.called(N2, Some("http://n1:2380".to_owned()));
         assert!(!refuses());
+    }
+
+    #[test]
+    fn a_missing_proof_counts_only_while_the_peer_is_linked() {
+        let contacts = Contacts::default();
+        contacts.record_proof(N2, false);
+        assert_eq!(contacts.unproven(), []);
+
+        contacts.linked(N2);
+        for (is_proven, unproven) in [(false, vec![N2]), (true, vec![]), (false, vec![N2])] {
+            contacts.record_proof(N2, is_proven);
+            assert_eq!(contacts.unproven(), unproven);
+        }
+        contacts.unlinked(N2);
+        assert_eq!(contacts.unproven(), []);
     }
 
     #[test]

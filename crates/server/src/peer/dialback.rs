@@ -9,6 +9,10 @@
 //! of its own. Two members that differ both keep the older one, so a cluster agrees without a leader, and a new member
 //! takes that of its cluster.
 //!
+//! Each call carries its own proof, because a proxy may pass one caller's calls on over several connections, and those
+//! of several callers over one. Release 0.7 proves a whole connection instead, which counts below
+//! [`Feature::CallProofs`].
+//!
 //! The exchange opens every connection, also while authentication is disabled. Enabling it therefore breaks no link,
 //! and a member that is down at that moment has the secret already. Nothing is encrypted: this is no defense against
 //! someone who can read the traffic, or answer at a member's URL.
@@ -18,10 +22,14 @@
 //! - The ticket and the secret go only to URLs that the operator or a member has named, and to callers that are members.
 
 use std::collections::VecDeque;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
+use axum::http::HeaderValue;
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
+use lograft_actor::PeerHandle;
 use lograft_node::Refusal;
 use lograft_os::clock::unix_time_ms;
 use lograft_os::sync::lock;
@@ -29,13 +37,14 @@ use lograft_proto::v1;
 use lograft_proto::v1::dialback_client::DialbackClient;
 use lograft_proto::v1::dialback_server::{Dialback as DialbackApi, DialbackServer};
 use lograft_storage::{Meta, PeerSecret};
-use lograft_types::{ClusterId, LogIndex, MAX_COUNTER, MAX_MEMBERS};
+use lograft_types::level::Feature;
+use lograft_types::{ClusterId, LogIndex, MAX_COUNTER, MAX_MEMBERS, Membership};
 use ring::digest::{SHA256, digest};
 use ring::hmac;
 use tokio::sync::watch;
-use tonic::transport::Channel;
 use tonic::{Extensions, Request, Response, Status};
 
+use super::channel::PeerChannel;
 use crate::port::credentials::Credentials;
 use crate::tls::Certificate;
 
@@ -47,17 +56,24 @@ const MAX_TICKETS: usize = 4 * MAX_MEMBERS;
 
 /// This node's side of the exchange, as a caller and as a responder. See the [module](self). Clones share it.
 #[derive(Clone, Debug)]
-pub(crate) struct Dialback(Arc<Shared>);
+pub(crate) struct Dialback {
+    shared: Arc<Shared>,
+    /// The committed configuration; `None` until the node serves.
+    committed: Option<watch::Receiver<Membership>>,
+}
 
 #[derive(Debug)]
 struct Shared {
     cluster: ClusterId,
     ticket: Ticket,
     secret: watch::Sender<PeerSecret>,
-    /// See [`PeerHandle::auth_required_at`](lograft_actor::PeerHandle::auth_required_at).
+    /// See [`PeerHandle::auth_required_at`].
     required_at: watch::Sender<LogIndex>,
     /// The hashes of the tickets of the processes that this node has dialed, oldest first.
     dialed: Mutex<VecDeque<Bytes>>,
+    /// The hashes of the proofs under each secret that this process has had. Callers keep their proofs when it takes an
+    /// older secret.
+    secret_proofs: Mutex<Vec<Bytes>>,
 }
 
 struct Ticket(Bytes);
@@ -76,13 +92,22 @@ impl Dialback {
         required_at: watch::Sender<LogIndex>,
     ) -> Self {
         let secret = secret.unwrap_or_else(|| PeerSecret { created_ms: unix_time_ms(), key: rand::random() });
-        Self(Arc::new(Shared {
+        let ticket = Ticket(random_bytes());
+        let shared = Shared {
             cluster,
-            ticket: Ticket(random_bytes()),
+            secret_proofs: Mutex::new(vec![sha256(&sign(&secret, &sha256(&ticket.0)))]),
+            ticket,
             secret: watch::Sender::new(secret),
             required_at,
             dialed: Mutex::default(),
-        }))
+        };
+        Self { shared: Arc::new(shared), committed: None }
+    }
+
+    /// For a node that serves.
+    pub(crate) fn for_node(meta: &Meta, actor: &PeerHandle) -> Self {
+        let committed = Some(actor.committed_members.subscribe());
+        Self { committed, ..Self::open(meta, actor.auth_required_at.clone()) }
     }
 
     /// Begins with what the data directory has recorded, and then follows `required_at`.
@@ -103,7 +128,7 @@ impl Dialback {
     }
 
     pub(crate) fn secret(&self) -> watch::Receiver<PeerSecret> {
-        self.0.secret.subscribe()
+        self.shared.secret.subscribe()
     }
 
     /// Identifies the caller of a request with these extensions.
@@ -112,45 +137,58 @@ impl Dialback {
             dialback: self.clone(),
             has_certificate: call.get::<Arc<Certificate>>().is_some(),
             credentials: call.get().cloned().unwrap_or_default(),
+            is_member: Arc::default(),
         }
     }
 
-    /// Authenticates this node on a new connection, which must lead to a member's URL.
+    /// Gives a new connection this node's proof. It must lead to a member's URL.
     ///
     /// # Errors
     /// Fails if the responder does not take part, such as a node that is still starting.
-    pub(super) async fn authenticate(&self, channel: Channel) -> Result<(), Status> {
-        let mut client = DialbackClient::new(channel).max_decoding_message_size(MAX_REQUEST_BYTES);
-        let challenge = client.challenge(v1::ChallengeRequest {}).await?.into_inner();
-        let Some(proof) = self.answer(&challenge) else { return Ok(()) };
-        if let Some(secret) = client.prove(proof).await?.into_inner().secret {
+    pub(super) async fn authenticate(&self, channel: &mut PeerChannel) -> Result<(), Status> {
+        let client = |channel: &PeerChannel| {
+            DialbackClient::new(channel.clone()).max_decoding_message_size(MAX_REQUEST_BYTES)
+        };
+        let challenge = client(channel).challenge(v1::ChallengeRequest {}).await?.into_inner();
+        let Some(Answer { proof, request }) = self.answer(&challenge) else { return Ok(()) };
+        if let Some(proof) = proof {
+            channel.set_proof(proof);
+        }
+
+        let Some(request) = request else { return Ok(()) };
+        if let Some(secret) = client(channel).prove(request).await?.into_inner().secret {
             self.keep_older(&secret);
         }
         Ok(())
     }
 
     /// Learns from the challenge of a node that this one has dialed. Returns `None` if that is of another cluster.
-    fn answer(&self, challenge: &v1::ChallengeResponse) -> Option<v1::ProveRequest> {
-        if challenge.cluster_id != self.0.cluster.get() {
+    fn answer(&self, challenge: &v1::ChallengeResponse) -> Option<Answer> {
+        if challenge.cluster_id != self.shared.cluster.get() {
             return None;
         }
         self.trust(&challenge.ticket_sha256);
         self.require_at(LogIndex::new(challenge.required_index.min(MAX_COUNTER - 1)));
 
-        let secret = *self.0.secret.borrow();
-        if sha256(&secret.key) == challenge.secret_sha256 {
-            let hmac = Bytes::copy_from_slice(hmac::sign(&hmac_key(&secret), &challenge.nonce).as_ref());
-            return Some(v1::ProveRequest { hmac, ..Default::default() });
-        }
-        Some(v1::ProveRequest {
-            hmac: Bytes::new(),
-            ticket: self.0.ticket.0.clone(),
-            secret: Some(secret_to_wire(&secret)),
+        let secret = *self.shared.secret.borrow();
+        let ticket = self.shared.ticket.0.clone();
+        let exchange = v1::ProveRequest { secret: Some(secret_to_wire(&secret)), ..Default::default() };
+        let has_same_secret = sha256(&secret.key) == challenge.secret_sha256;
+        Some(match (challenge.reads_call_proofs, has_same_secret) {
+            (true, true) => {
+                Answer { proof: Some(proof_header(&sign(&secret, &challenge.ticket_sha256))), request: None }
+            }
+            (true, false) => Answer { proof: Some(proof_header(&ticket)), request: Some(exchange) },
+            (false, true) => {
+                let hmac = sign(&secret, &challenge.nonce);
+                Answer { proof: None, request: Some(v1::ProveRequest { hmac, ..Default::default() }) }
+            }
+            (false, false) => Answer { proof: None, request: Some(v1::ProveRequest { ticket, ..exchange }) },
         })
     }
 
     fn trust(&self, ticket_sha256: &[u8]) {
-        let mut dialed = lock(&self.0.dialed);
+        let mut dialed = lock(&self.shared.dialed);
         dialed.retain(|known| known != ticket_sha256);
         if dialed.len() == MAX_TICKETS {
             dialed.pop_front();
@@ -160,7 +198,7 @@ impl Dialback {
 
     fn require_at(&self, index: LogIndex) {
         // A later index than the first would only cause a write of the metadata.
-        self.0.required_at.send_if_modified(|required_at| {
+        self.shared.required_at.send_if_modified(|required_at| {
             let begins = *required_at == LogIndex::ZERO && index > LogIndex::ZERO;
             if begins {
                 *required_at = index;
@@ -173,24 +211,41 @@ impl Dialback {
     fn keep_older(&self, theirs: &v1::PeerSecret) {
         let Ok(key) = theirs.key.as_ref().try_into() else { return };
         let theirs = PeerSecret { created_ms: theirs.created_ms, key };
-        self.0.secret.send_if_modified(|own| {
+        self.shared.secret.send_if_modified(|own| {
             let is_older = theirs < *own;
             if is_older {
+                let proof = sign(&theirs, &sha256(&self.shared.ticket.0));
+                lock(&self.shared.secret_proofs).push(sha256(&proof));
                 *own = theirs;
             }
             is_older
         });
     }
 
-    fn is_member(&self, caller: &Credentials) -> bool {
-        if caller.is_member.load(Ordering::Relaxed) {
-            return true;
+    /// Compares only hashes, so the time that this takes reveals nothing about a valid proof.
+    fn accepts(&self, credentials: &Credentials) -> bool {
+        let was_dialed = |ticket_sha256: &Bytes| lock(&self.shared.dialed).contains(ticket_sha256);
+        if let Some(proof) = &credentials.proof {
+            let Ok(proof) = BASE64_STANDARD.decode(proof) else { return false };
+            let hash = sha256(&proof);
+            return was_dialed(&hash) || lock(&self.shared.secret_proofs).contains(&hash);
         }
-        let Some(ticket_sha256) = lock(&caller.exchange).ticket_sha256.clone() else { return false };
-        let was_dialed = lock(&self.0.dialed).contains(&ticket_sha256);
-        caller.is_member.fetch_or(was_dialed, Ordering::Relaxed);
-        was_dialed
+
+        // A proxy may still share a connection that a member proved before its upgrade.
+        let level = self.committed.as_ref().map_or(0, |committed| committed.borrow().feature_level);
+        if Feature::CallProofs.is_enabled_at(level) {
+            return false;
+        }
+        let connection = lock(&credentials.connection);
+        connection.has_secret || connection.ticket_sha256.as_ref().is_some_and(was_dialed)
     }
+}
+
+/// What a caller does after a challenge.
+struct Answer {
+    /// For each of its calls.
+    proof: Option<HeaderValue>,
+    request: Option<v1::ProveRequest>,
 }
 
 #[tonic::async_trait]
@@ -199,40 +254,49 @@ impl DialbackApi for Dialback {
         &self,
         request: Request<v1::ChallengeRequest>,
     ) -> Result<Response<v1::ChallengeResponse>, Status> {
-        let caller = self.caller(request.extensions()).credentials;
+        let credentials = self.caller(request.extensions()).credentials;
         let nonce = random_bytes();
-        let secret = *self.0.secret.borrow();
-        lock(&caller.exchange).challenge = Some((nonce.clone(), secret));
+        let secret = *self.shared.secret.borrow();
+        lock(&credentials.connection).challenge = Some((nonce.clone(), secret));
         Ok(Response::new(v1::ChallengeResponse {
-            cluster_id: self.0.cluster.get(),
+            cluster_id: self.shared.cluster.get(),
             nonce,
             secret_sha256: sha256(&secret.key),
-            ticket_sha256: sha256(&self.0.ticket.0),
-            required_index: self.0.required_at.borrow().get(),
+            ticket_sha256: sha256(&self.shared.ticket.0),
+            required_index: self.shared.required_at.borrow().get(),
+            reads_call_proofs: true,
         }))
     }
 
     async fn prove(&self, request: Request<v1::ProveRequest>) -> Result<Response<v1::ProveResponse>, Status> {
-        let caller = self.caller(request.extensions()).credentials;
-        let proof = request.into_inner();
-        let Some((nonce, secret)) = lock(&caller.exchange).challenge.take() else {
-            return Err(Status::failed_precondition("this connection has no open challenge"));
-        };
-        if hmac::verify(&hmac_key(&secret), &nonce, &proof.hmac).is_ok() {
-            caller.is_member.store(true, Ordering::Relaxed);
-        } else {
-            lock(&caller.exchange).ticket_sha256 = Some(sha256(&proof.ticket));
+        let credentials = self.caller(request.extensions()).credentials;
+        let request = request.into_inner();
+        if credentials.proof.is_none() {
+            prove_connection(&credentials, &request)?;
         }
 
         let mut response = v1::ProveResponse::default();
-        if let Some(theirs) = &proof.secret
-            && self.is_member(&caller)
+        if let Some(theirs) = &request.secret
+            && self.accepts(&credentials)
         {
             self.keep_older(theirs);
-            response.secret = Some(secret_to_wire(&self.0.secret.borrow()));
+            response.secret = Some(secret_to_wire(&self.shared.secret.borrow()));
         }
         Ok(Response::new(response))
     }
+}
+
+fn prove_connection(credentials: &Credentials, request: &v1::ProveRequest) -> Result<(), Status> {
+    let mut connection = lock(&credentials.connection);
+    let Some((nonce, secret)) = connection.challenge.take() else {
+        return Err(Status::failed_precondition("this connection has no open challenge"));
+    };
+    if hmac::verify(&hmac_key(&secret), &nonce, &request.hmac).is_ok() {
+        connection.has_secret = true;
+    } else {
+        connection.ticket_sha256 = Some(sha256(&request.ticket));
+    }
+    Ok(())
 }
 
 /// The caller of one request or stream on the peer port.
@@ -241,20 +305,40 @@ pub(super) struct PeerCaller {
     dialback: Dialback,
     has_certificate: bool,
     credentials: Credentials,
+    /// Spares the further messages of a stream the check.
+    is_member: Arc<AtomicBool>,
 }
 
 impl PeerCaller {
-    /// Checks that the caller is a member, if that is required now. One with a certificate passes, because
+    /// Whether the caller has proved that it is a member. One with a certificate has, because
     /// [that identifies it](super::auth).
+    pub(super) fn is_proven(&self) -> bool {
+        if self.has_certificate || self.is_member.load(Ordering::Relaxed) {
+            return true;
+        }
+        let is_member = self.dialback.accepts(&self.credentials);
+        self.is_member.fetch_or(is_member, Ordering::Relaxed);
+        is_member
+    }
+
+    /// Checks that the caller is a member, if that is required now.
     ///
     /// # Errors
     /// [`Refusal::Unauthenticated`] if it has not proved that.
     pub(super) fn check(&self) -> Result<(), Refusal> {
-        let is_accepted = self.has_certificate
-            || self.dialback.is_member(&self.credentials)
-            || *self.dialback.0.required_at.borrow() == LogIndex::ZERO;
+        let is_accepted = self.is_proven() || *self.dialback.shared.required_at.borrow() == LogIndex::ZERO;
         if is_accepted { Ok(()) } else { Err(Refusal::Unauthenticated) }
     }
+}
+
+fn sign(secret: &PeerSecret, message: &[u8]) -> Bytes {
+    Bytes::copy_from_slice(hmac::sign(&hmac_key(secret), message).as_ref())
+}
+
+fn proof_header(proof: &[u8]) -> HeaderValue {
+    let mut header = HeaderValue::try_from(BASE64_STANDARD.encode(proof)).expect("base64 is a valid header");
+    header.set_sensitive(true);
+    header
 }
 
 fn random_bytes() -> Bytes {

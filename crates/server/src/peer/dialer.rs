@@ -10,9 +10,10 @@ use lograft_types::ClusterId;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
-use tonic::transport::{Channel, Endpoint, Error};
+use tonic::transport::{Endpoint, Error};
 use tracing::debug;
 
+use super::channel::PeerChannel;
 use super::dialback::Dialback;
 use super::preface;
 use super::tunnel::Tunnels;
@@ -166,11 +167,11 @@ impl Dialer {
     }
 
     /// Connects to `member` at `url`. With TLS, the server's certificate must identify that member. If the channel
-    /// reconnects, this node is no longer [authenticated](super::dialback) on it.
+    /// reconnects to another process, this node may no longer be [authenticated](super::dialback) on it.
     ///
     /// # Errors
     /// Fails if the URL is unreachable or the server fails authentication.
-    pub(crate) async fn connect(&self, member: &str, url: &str) -> Result<Channel, Error> {
+    pub(crate) async fn connect(&self, member: &str, url: &str) -> Result<PeerChannel, Error> {
         self.channel(member, url, |endpoint| endpoint, true).await
     }
 
@@ -184,7 +185,7 @@ impl Dialer {
         member: &str,
         url: &str,
         settings: impl FnOnce(Endpoint) -> Endpoint,
-    ) -> Result<Channel, Error> {
+    ) -> Result<PeerChannel, Error> {
         self.channel(member, url, settings, false).await
     }
 
@@ -194,7 +195,7 @@ impl Dialer {
         url: &str,
         settings: impl FnOnce(Endpoint) -> Endpoint,
         reconnects: bool,
-    ) -> Result<Channel, Error> {
+    ) -> Result<PeerChannel, Error> {
         let known = HttpUrl::parse(url).ok();
         // Give tonic an http:// URL, because our connector handles TLS itself.
         let plain =
@@ -214,11 +215,17 @@ impl Dialer {
             }
             dialer.clone().open(member.clone(), authority.clone(), is_tls).boxed()
         };
-        let channel = net::channel(settings(endpoint), Box::new(connect)).await?;
+        let mut channel = PeerChannel::new(net::channel(settings(endpoint), Box::new(connect)).await?);
+        self.authenticate(&mut channel, url).await;
+        Ok(channel)
+    }
 
+    /// Runs the [dialback](super::dialback) on a connection to `url`, unless that has a proof already.
+    pub(super) async fn authenticate(&self, channel: &mut PeerChannel, url: &str) {
         // A peer that does not take part may not need it, and the next call reports a broken connection.
         if let Some(dialback) = &self.dialback
-            && let Ok(Err(status)) = timeout(DIALBACK_TIMEOUT, dialback.authenticate(channel.clone())).await
+            && !channel.has_proof()
+            && let Ok(Err(status)) = timeout(DIALBACK_TIMEOUT, dialback.authenticate(channel)).await
         {
             debug!(
                 url,
@@ -226,7 +233,6 @@ impl Dialer {
                 "the peer has not taken part in the dialback"
             );
         }
-        Ok(channel)
     }
 
     async fn open(self, member: String, authority: String, is_tls: bool) -> io::Result<Box<dyn Duplex>> {

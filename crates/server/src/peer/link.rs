@@ -39,10 +39,11 @@ use prost::Message as _;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Endpoint;
 use tonic::{Code, Request, Status, Streaming};
 use tracing::{debug, info, warn};
 
+use super::channel::PeerChannel;
 use super::dialer::{Dialer, has_expired_certificate, is_silent};
 use super::handshake_info::LocalHandshakeInfo;
 use super::wire;
@@ -92,8 +93,8 @@ pub struct Link {
 /// A link's two connections, and the peer's handshake response.
 struct Session {
     url: String,
-    data: RaftClient<Channel>,
-    control: RaftClient<Channel>,
+    data: RaftClient<PeerChannel>,
+    control: RaftClient<PeerChannel>,
     handshake_info: HandshakeInfo,
     /// The data directory id, term and acknowledged entry that the peer has seen in this node's earlier messages. If
     /// this node's disk lacks any of them, its data directory was replaced or is a stale copy.
@@ -328,7 +329,7 @@ impl Link {
 
     async fn deliver_urgent(
         &self,
-        client: RaftClient<Channel>,
+        client: RaftClient<PeerChannel>,
         url: &str,
         appends: &AppendSender,
         last_heartbeat: &LastHeartbeat,
@@ -338,8 +339,10 @@ impl Link {
                 OutboundMessage::Vote(vote) => self.ask_for_vote(client.clone(), url.to_owned(), vote),
                 OutboundMessage::TimeoutNow(request) => self.hand_over(client.clone(), request),
                 OutboundMessage::Hashes(hashes, capacity_bytes) => {
-                    let mut request =
-                        Request::new(wire::repair::hashes_to_wire(self.envelope(), &hashes, capacity_bytes));
+                    let unproven = self.handshake_info.contacts.unproven();
+                    let report =
+                        wire::repair::hashes_to_wire(self.envelope(), &hashes, capacity_bytes, &unproven);
+                    let mut request = Request::new(report);
                     request.set_timeout(self.silence);
                     let mut client = client.clone();
                     let metrics = self.etcd_metrics.clone();
@@ -388,7 +391,7 @@ impl Link {
     }
 
     /// Sends a vote request in a background task, with a timeout. The election backoff bounds how many are in flight.
-    fn ask_for_vote(&self, mut client: RaftClient<Channel>, url: String, vote: RequestVote) {
+    fn ask_for_vote(&self, mut client: RaftClient<PeerChannel>, url: String, vote: RequestVote) {
         let port = self.actor.clone();
         let peer = self.peer.id;
         let mut request = Request::new(wire::vote_to_wire(self.envelope(), &vote));
@@ -411,7 +414,7 @@ impl Link {
 
     /// Sends `TimeoutNow` in a background task, without retries. The leader repeats the request at each heartbeat until
     /// leadership is transferred.
-    fn hand_over(&self, mut client: RaftClient<Channel>, request: TimeoutNow) {
+    fn hand_over(&self, mut client: RaftClient<PeerChannel>, request: TimeoutNow) {
         let port = self.actor.clone();
         let peer = self.peer.id;
         let mut request = Request::new(wire::timeout_now_to_wire(self.envelope(), &request));
@@ -526,7 +529,7 @@ impl Link {
     /// their own stream may then end the link.
     async fn serve_controls(
         &self,
-        mut client: RaftClient<Channel>,
+        mut client: RaftClient<PeerChannel>,
         answers: &mut Option<Streaming<v1::ForwardResponse>>,
         outstanding: &OpenForwards,
     ) -> Result<Never, LinkError> {

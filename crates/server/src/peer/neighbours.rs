@@ -14,9 +14,9 @@ use lograft_types::NodeId;
 use prost::Message;
 use tokio::time::{sleep, timeout};
 use tonic::Code;
-use tonic::transport::Channel;
 
 use super::Dialer;
+use super::channel::PeerChannel;
 use lograft_net::wording;
 use lograft_proto::v1;
 use lograft_proto::v1::raft_client::RaftClient;
@@ -40,7 +40,7 @@ type Samples = BTreeMap<NodeId, BTreeMap<u64, v1::Sample>>;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Neighbours {
     dialer: Dialer,
-    channels: Arc<Mutex<BTreeMap<String, Channel>>>,
+    channels: Arc<Mutex<BTreeMap<String, PeerChannel>>>,
     /// A member loses its own samples when it stops, which is when an operator wants to see them.
     samples: Arc<Mutex<Samples>>,
 }
@@ -133,7 +133,7 @@ impl Neighbours {
         Ok(answer.map_err(|status| wording::status_message(&status))?.into_inner().status)
     }
 
-    async fn connect(&self, member: &str, url: &str) -> Result<Channel, String> {
+    async fn connect(&self, member: &str, url: &str) -> Result<PeerChannel, String> {
         let channel = timeout(CONNECT_TIMEOUT, self.dialer.connect(member, url))
             .await
             .map_err(|_| format!("no connection within {CONNECT_TIMEOUT:?}"))?;
@@ -157,7 +157,10 @@ mod tests {
     async fn only_connections_to_current_urls_stay_cached() {
         let neighbours = Neighbours::default();
         for url in ["http://n2:2380", "http://n3:2380"] {
-            lock(&neighbours.channels).insert(url.to_owned(), Channel::from_static(url).connect_lazy());
+            lock(&neighbours.channels).insert(
+                url.to_owned(),
+                PeerChannel::new(tonic::transport::Channel::from_static(url).connect_lazy()),
+            );
         }
 
         let current = ["http://n2:2380".to_owned()];

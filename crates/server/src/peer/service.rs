@@ -10,12 +10,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use lograft_node::{ClientRequest, Dismissal, Envelope, Event, HandshakeInfo, Refusal, check_cluster};
+use lograft_node::{
+    ClientRequest, Dismissal, Envelope, Event, HandshakeInfo, Proofs, Refusal, check_cluster,
+};
 use lograft_raft as raft;
 use lograft_runtime::rate_limited_log::RecentLines;
 use lograft_runtime::sanitize::sanitize;
 use lograft_runtime::tasks::{done, spawn};
-use lograft_types::{ClusterId, ClusterIdentity, MAX_URL_BYTES, NodeId};
+use lograft_types::{ClusterId, ClusterIdentity, MAX_MEMBERS, MAX_URL_BYTES, NodeId};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use tokio_stream::StreamExt;
@@ -407,6 +409,14 @@ impl Raft for RaftService {
         self.actor.report(Event::Hashes { envelope, hashes }).await.map_err(gone)?;
         let capacity_bytes = message.nominal_capacity_bytes;
         self.actor.report(Event::PeerMemory { envelope, capacity_bytes }).await.map_err(gone)?;
+
+        let contacts = &self.handshake_info.contacts;
+        contacts.record_proof(envelope.from, self.dialback.caller(request.extensions()).is_proven());
+        let proofs = Proofs {
+            is_unproven: contacts.unproven().contains(&envelope.from),
+            unproven: message.unproven_members.iter().take(MAX_MEMBERS).copied().map(NodeId::new).collect(),
+        };
+        self.actor.report(Event::PeerProofs { envelope, proofs }).await.map_err(gone)?;
         Ok(Response::new(v1::CompareHashesResponse {}))
     }
 

@@ -25,7 +25,7 @@ use lograft_service::Error;
 use tonic::codegen::Service as _;
 
 use super::body::{OutgoingBody, incoming};
-use super::credentials::Credentials;
+use super::credentials::{Credentials, PROOF};
 use super::request_filter::allow_origin;
 use super::starting::EarlyConnection;
 use super::usage::{ConnectionUsage, OpenRequest};
@@ -151,7 +151,8 @@ impl hyper::service::Service<Request<Incoming>> for Handler {
                 if let Some(PeerConnection { certificate, credentials, activity }) = peer {
                     is_admitted = true;
                     request.extensions_mut().insert(activity.clone());
-                    request.extensions_mut().insert(credentials.clone());
+                    let proof = request.headers_mut().remove(PROOF);
+                    request.extensions_mut().insert(Credentials { proof, ..credentials.clone() });
                     if let Some(certificate) = certificate {
                         request.extensions_mut().insert(Arc::clone(certificate));
                     }

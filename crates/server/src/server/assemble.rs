@@ -161,7 +161,7 @@ fn create_actor(
     let disk = OpenedDisk { files: files.clone(), start_state, recovered, log, reader: reader.clone() };
     let (actor, handle, peer_handle, peer_queues) = Actor::new(node, disk, log_reports, metrics);
 
-    let dialback = Dialback::open(meta, peer_handle.auth_required_at.clone());
+    let dialback = Dialback::for_node(meta, &peer_handle);
     let dialer = Dialer::new(peer_tls, Some(meta.cluster_id)).with_dialback(dialback.clone());
     let neighbours = Neighbours::new(dialer.clone());
     let parts = Parts {

@@ -120,7 +120,19 @@ impl Service {
     /// # Errors
     /// Fails if there is no operator, or the write fails.
     pub async fn enable_auth_unchecked(&self, context: &RequestContext) -> Result<Header, Error> {
+        self.check_members_stay_linked().await?;
         Ok(self.write(context, Command::Access(AccessChange::Enable)).await?.header)
+    }
+
+    /// Checks that enabling auth would not make the members refuse each other. No quorum would be left to undo that.
+    pub(super) async fn check_members_stay_linked(&self) -> Result<(), Error> {
+        if self.0.node.auth().is_some() {
+            return Ok(());
+        }
+        match self.handle().status().await?.peer_auth_obstacle {
+            Some(why) => Err(Error::rejected(Reason::WouldLockOut, format!("not applied: {why}"))),
+            None => Ok(()),
+        }
     }
 
     /// Checks that the caller is an operator. Only a denial needs a majority.

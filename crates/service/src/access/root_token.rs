@@ -67,6 +67,7 @@ impl Service {
                 return Err(RequestError::Starting(NotReady::Bootstrapping).into());
             }
 
+            self.check_members_stay_linked().await?;
             let write = self.0.node.write_own(command.clone());
             let describe = |effect: Option<&Effect>| AuditEvent::write(&command, effect);
             let response = self.0.audit.record_change(context, write, describe).await?;

@@ -8,31 +8,38 @@ fn node(created_ms: u64) -> Dialback {
     Dialback::new(CLUSTER, Some(secret), watch::Sender::new(LogIndex::new(3)))
 }
 
-/// One connection to a node's peer port.
+/// A caller's connection to a node's peer port.
 struct Connection {
     responder: Dialback,
-    extensions: Extensions,
+    credentials: Credentials,
 }
+
+/// Whether the caller proves each call, or else its connection, as it does to and from release 0.7.
+const PER_CALL: [bool; 2] = [true, false];
 
 impl Connection {
     fn open(responder: &Dialback) -> Self {
-        let mut extensions = Extensions::new();
-        extensions.insert(Credentials::default());
-        Self { responder: responder.clone(), extensions }
+        Self { responder: responder.clone(), credentials: Credentials::default() }
     }
 
     /// Runs the whole exchange, as [`Dialback::authenticate`] does.
-    async fn dial(caller: &Dialback, responder: &Dialback) -> Self {
-        let connection = Self::open(responder);
-        let proof = caller.answer(&connection.challenge().await).unwrap();
-        if let Some(secret) = connection.prove(proof).await.unwrap().secret {
+    async fn dial(caller: &Dialback, responder: &Dialback, reads_call_proofs: bool) -> Self {
+        let mut connection = Self::open(responder);
+        let challenge = v1::ChallengeResponse { reads_call_proofs, ..connection.challenge().await };
+        let Answer { proof, request } = caller.answer(&challenge).unwrap();
+        connection.credentials.proof = proof;
+        if let Some(request) = request
+            && let Some(secret) = connection.prove(request).await.unwrap().secret
+        {
             caller.keep_older(&secret);
         }
         connection
     }
 
     fn request<T>(&self, message: T) -> Request<T> {
-        Request::from_parts(Default::default(), self.extensions.clone(), message)
+        let mut request = Request::new(message);
+        request.extensions_mut().insert(self.credentials.clone());
+        request
     }
 
     async fn challenge(&self) -> v1::ChallengeResponse {
@@ -44,7 +51,19 @@ impl Connection {
     }
 
     fn is_accepted(&self) -> bool {
-        self.responder.caller(&self.extensions).check().is_ok()
+        self.responder.caller(self.request(()).extensions()).check().is_ok()
+    }
+
+    /// The same caller, after a proxy has moved its calls to a new connection to `responder`.
+    fn moved_to(&self, responder: &Dialback) -> Self {
+        let credentials = Credentials { proof: self.credentials.proof.clone(), ..Default::default() };
+        Self { responder: responder.clone(), credentials }
+    }
+
+    /// Another caller, whose calls a proxy passes on over the same connection.
+    fn stranger(&self) -> Self {
+        let credentials = Credentials { proof: None, ..self.credentials.clone() };
+        Self { responder: self.responder.clone(), credentials }
     }
 }
 
@@ -54,23 +73,56 @@ fn created_ms(node: &Dialback) -> u64 {
 
 #[tokio::test]
 async fn a_caller_becomes_a_member_when_it_is_dialed_back_and_both_keep_the_older_secret() {
-    for (first, second) in [(node(1), node(2)), (node(2), node(1))] {
-        let before = (created_ms(&first), created_ms(&second));
-        let early = Connection::dial(&first, &second).await;
-        assert!(!early.is_accepted());
-        assert_eq!((created_ms(&first), created_ms(&second)), before);
+    for per_call in PER_CALL {
+        for (first, second) in [(node(1), node(2)), (node(2), node(1))] {
+            let before = (created_ms(&first), created_ms(&second));
+            let early = Connection::dial(&first, &second, per_call).await;
+            assert!(!early.is_accepted());
+            assert_eq!((created_ms(&first), created_ms(&second)), before);
 
-        assert!(Connection::dial(&second, &first).await.is_accepted());
-        assert!(early.is_accepted());
-        assert_eq!((created_ms(&first), created_ms(&second)), (1, 1));
+            assert!(Connection::dial(&second, &first, per_call).await.is_accepted());
+            assert!(early.is_accepted());
+            assert_eq!((created_ms(&first), created_ms(&second)), (1, 1));
+        }
     }
 }
 
 #[tokio::test]
-async fn a_proof_holds_no_secret_and_counts_only_on_its_own_connection() {
+async fn a_proof_goes_with_its_calls_and_not_with_their_connection() {
+    // By the secret, and by the ticket.
+    for caller in [node(1), node(2)] {
+        let responder = node(1);
+        let own = Connection::dial(&caller, &responder, true).await;
+        Connection::dial(&responder, &caller, true).await;
+
+        assert!(own.moved_to(&responder).is_accepted());
+        assert!(!own.stranger().is_accepted());
+        assert!(!own.moved_to(&node(1)).is_accepted(), "another process accepts it");
+
+        responder.keep_older(&secret_to_wire(&node(0).secret().borrow()));
+        assert!(own.is_accepted());
+        assert!(Connection::dial(&node(0), &responder, true).await.is_accepted());
+    }
+}
+
+#[tokio::test]
+async fn nothing_in_a_challenge_is_a_proof() {
+    let responder = node(1);
+    Connection::dial(&responder, &responder, true).await;
+    let mut connection = Connection::open(&responder);
+    let challenge = connection.challenge().await;
+    for shown in [challenge.nonce, challenge.secret_sha256, challenge.ticket_sha256, Bytes::new()] {
+        connection.credentials.proof = Some(proof_header(&shown));
+        assert!(!connection.is_accepted());
+    }
+}
+
+#[tokio::test]
+async fn a_proof_of_a_connection_holds_no_secret_and_counts_only_on_that_connection() {
     let responder = node(1);
     let own = Connection::open(&responder);
-    let proof = node(1).answer(&own.challenge().await).unwrap();
+    let challenge = v1::ChallengeResponse { reads_call_proofs: false, ..own.challenge().await };
+    let proof = node(1).answer(&challenge).unwrap().request.unwrap();
     assert!(proof.secret.is_none() && proof.ticket.is_empty());
 
     let other = Connection::open(&responder);
@@ -83,6 +135,22 @@ async fn a_proof_holds_no_secret_and_counts_only_on_its_own_connection() {
     responder.keep_older(&secret_to_wire(&node(0).secret().borrow()));
     own.prove(proof).await.unwrap();
     assert!(own.is_accepted());
+}
+
+#[tokio::test]
+async fn a_proof_of_a_connection_ends_with_the_finalization() {
+    let level = Feature::CallProofs.level();
+    let committed = watch::Sender::new(Membership::first(&[]));
+    committed.send_modify(|membership| membership.feature_level = level - 1);
+    let responder = Dialback { committed: Some(committed.subscribe()), ..node(1) };
+    let mut connections = Vec::new();
+    for per_call in PER_CALL {
+        connections.push(Connection::dial(&node(1), &responder, per_call).await);
+    }
+    assert!(connections.iter().all(Connection::is_accepted));
+
+    committed.send_modify(|membership| membership.feature_level = level);
+    assert_eq!(connections.iter().map(Connection::is_accepted).collect::<Vec<_>>(), PER_CALL);
 }
 
 #[tokio::test]

@@ -23,6 +23,7 @@ use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 
 use super::*;
+use crate::peer::channel::PeerChannel;
 use crate::peer::join::{Caller, JoiningNode, JoiningNodeService};
 use crate::peer::repair::{Fetcher, RepairService, Source};
 use crate::peer::routes::{bootstrap_peer_router, peer_router, repair_peer_router};
@@ -163,7 +164,12 @@ impl PeerPort {
     /// Calls a method with this certificate. Returns the first response, or why there is none.
     async fn call(&self, identity: &str, method: &str, body: axum::body::Body) -> Result<Bytes, Status> {
         let channel = if identity == "plaintext" {
-            Endpoint::from_shared(format!("http://{}", self.address)).unwrap().connect().await.ok()
+            Endpoint::from_shared(format!("http://{}", self.address))
+                .unwrap()
+                .connect()
+                .await
+                .ok()
+                .map(PeerChannel::new)
         } else {
             let dialer = Dialer::new(Some(tls(self.dir.path(), identity)), None);
             dialer.connect("n1", &format!("https://{}", self.address)).await.ok()
@@ -548,8 +554,7 @@ struct EmptyStatus;
 impl crate::peer::service::StatusSource for EmptyStatus {
     fn encoded(
         &self,
-        _: Option<u64>,
-        _: bool,
+        _: v1::MemberStatusRequest,
     ) -> futures_util::future::BoxFuture<'_, Result<Vec<u8>, String>> {
         Box::pin(async { Ok(Vec::new()) })
     }

@@ -10,11 +10,11 @@ use lograft_node::config::limits::MAX_PEER_MESSAGE_BYTES;
 use lograft_node::{Envelope, Event, Refusal};
 use lograft_proto::v1;
 use lograft_proto::v1::raft_client::RaftClient;
-use tonic::transport::Channel;
 use tonic::{Request, Status};
 use tracing::{debug, warn};
 
 use super::{Link, LinkError, Session, keep_alive, learn_of_dismissal, learn_of_removal};
+use crate::peer::channel::PeerChannel;
 use crate::peer::wire;
 
 /// The initial and maximum backoff between connection attempts to a URL. The maximum must stay below the time for which
@@ -118,16 +118,13 @@ impl Link {
     }
 
     /// Opens one connection, and checks in a handshake that it leads to the peer.
-    async fn dial(&self, url: &str) -> Result<(RaftClient<Channel>, v1::HandshakeResponse), LinkError> {
+    async fn dial(&self, url: &str) -> Result<(RaftClient<PeerChannel>, v1::HandshakeResponse), LinkError> {
         let settings = |endpoint| {
             keep_alive(self.silence)(endpoint)
                 .initial_stream_window_size(WINDOW_BYTES)
                 .initial_connection_window_size(WINDOW_BYTES)
         };
-        let channel = self.dialer.connect_once(&self.peer.name, url, settings).await?;
-        let mut client = RaftClient::new(channel)
-            .max_decoding_message_size(MAX_PEER_MESSAGE_BYTES)
-            .max_encoding_message_size(MAX_PEER_MESSAGE_BYTES);
+        let mut channel = self.dialer.connect_once(&self.peer.name, url, settings).await?;
         let peer_watermark = self.outbox.watermark();
         let hello = wire::handshake_to_wire(
             self.envelope(),
@@ -139,11 +136,17 @@ impl Link {
         let mut hello =
             Request::new(v1::HandshakeRequest { is_search, cluster_identity, url: url.to_owned(), ..hello });
         hello.set_timeout(self.silence.max(HANDSHAKE_TIMEOUT));
-        let answer = client.handshake(hello).await?.into_inner();
+        let answer = RaftClient::new(channel.clone()).handshake(hello).await?.into_inner();
         if let Err(refusal) = self.check_answer(&answer, peer_watermark.incarnation) {
             self.actor.refused().await?;
             return Err(refusal);
         }
+
+        // The peer may have been starting during the first attempt.
+        self.dialer.authenticate(&mut channel, url).await;
+        let client = RaftClient::new(channel)
+            .max_decoding_message_size(MAX_PEER_MESSAGE_BYTES)
+            .max_encoding_message_size(MAX_PEER_MESSAGE_BYTES);
         Ok((client, answer))
     }
 
@@ -166,7 +169,7 @@ impl Link {
 
     /// Opens another connection to the `url` of a session. A session can outlast its URL, which is then no longer
     /// dialed.
-    pub(in crate::peer) async fn connect_beside(&self, url: &str) -> io::Result<Channel> {
+    pub(in crate::peer) async fn connect_beside(&self, url: &str) -> io::Result<PeerChannel> {
         if !self.urls.borrow().iter().any(|current| current == url) {
             return Err(io::Error::other("the peer's URL has changed"));
         }

@@ -28,9 +28,9 @@ use lograft_types::{
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 use tonic::Status;
-use tonic::transport::Channel;
 use tracing::warn;
 
+use crate::peer::channel::PeerChannel;
 use crate::peer::dialer::NoAnswer;
 use crate::peer::link::keep_alive;
 use crate::peer::service::refused;
@@ -189,7 +189,7 @@ impl Fetcher {
         &self,
         peer: &Member,
         range: &RangeInclusive<LogIndex>,
-    ) -> Result<(RepairClient<Channel>, Offer), Status> {
+    ) -> Result<(RepairClient<PeerChannel>, Offer), Status> {
         let listed = self.listed.iter().filter(|(name, _)| *name == peer.name).map(|(_, url)| url);
         // The log may have lost the peer's move to TLS, but the metadata has it.
         let recorded = self.meta.peers.iter().flatten().find(|member| member.id == peer.id).unwrap_or(peer);
@@ -228,7 +228,7 @@ impl Fetcher {
         peer: &Member,
         url: String,
         range: &RangeInclusive<LogIndex>,
-    ) -> Result<(RepairClient<Channel>, Offer), Status> {
+    ) -> Result<(RepairClient<PeerChannel>, Offer), Status> {
         let mut client =
             connect(&self.dialer, &peer.name, &url).await.map_err(|failure| failed(failure.why))?;
         let response = client.fetch(v1::FetchRequest { url: url.clone(), ..self.request(peer, range) }).await;
@@ -243,7 +243,7 @@ pub(super) async fn connect(
     dialer: &Dialer,
     peer: &str,
     url: &str,
-) -> Result<RepairClient<Channel>, NoAnswer> {
+) -> Result<RepairClient<PeerChannel>, NoAnswer> {
     let channel = dialer.connect_once(peer, url, keep_alive(SILENCE)).await?;
     Ok(RepairClient::new(channel).max_decoding_message_size(MAX_PEER_MESSAGE_BYTES))
 }
@@ -251,7 +251,7 @@ pub(super) async fn connect(
 /// Downloads a peer's snapshot into `dir`, and verifies it.
 pub(super) async fn download(
     peer: &str,
-    mut client: RepairClient<Channel>,
+    mut client: RepairClient<PeerChannel>,
     request: v1::FetchRequest,
     dir: PathBuf,
 ) -> Result<SnapshotFile<HostOs>, Status> {

@@ -4,7 +4,7 @@ use lograft_node::{Envelope, MAX_HASHES, Offer, Refusal, SnapshotInfo};
 use lograft_proto::v1;
 use lograft_storage::incidents::IndexedHash;
 use lograft_storage::snapshot::SnapshotId;
-use lograft_types::{LogIndex, Membership, MembershipError, Term};
+use lograft_types::{LogIndex, Membership, MembershipError, NodeId, Term};
 
 use super::{entry_from_wire, entry_id, entry_to_wire};
 
@@ -12,6 +12,7 @@ pub(in crate::peer) fn hashes_to_wire(
     envelope: Envelope,
     hashes: &[IndexedHash],
     capacity_bytes: u64,
+    unproven: &[NodeId],
 ) -> v1::CompareHashesRequest {
     let convert = |&IndexedHash { index, hash }| v1::StateHash {
         index: index.get(),
@@ -25,6 +26,7 @@ pub(in crate::peer) fn hashes_to_wire(
         incarnation: envelope.incarnation,
         hashes: hashes.iter().map(convert).collect(),
         nominal_capacity_bytes: capacity_bytes,
+        unproven_members: unproven.iter().map(|member| member.get()).collect(),
     }
 }
 

@@ -96,6 +96,30 @@ fn a_follower_forwards_only_ordinary_writes_before_the_first_level() {
 }
 
 #[test]
+fn no_upgrade_is_finalized_while_members_would_then_refuse_each_other() {
+    use crate::peers::handshakes::Proofs;
+
+    let at_the_leader = Proofs { is_unproven: true, unproven: Vec::new() };
+    let between_followers = Proofs { is_unproven: false, unproven: vec![N3] };
+    for missing in [at_the_leader, between_followers] {
+        let mut bench = mixed();
+        let user = AccessChange::SetUser { name: ROOT.to_owned(), roles: [ROOT.to_owned()].into() };
+        for write in [user, AccessChange::Enable] {
+            bench.ask(ClientRequest::Write(Command::Access(write)));
+        }
+        assert_eq!(level_after(&mut bench, 500), level::PREVIOUS);
+        connect(&mut bench, N3, level::CURRENT, Some(DELAY_MS));
+        bench.turn([Event::PeerProofs { envelope: bench.envelope_from(N2), proofs: missing }]);
+        assert!(bench.node.status().peer_auth_obstacle.is_some());
+
+        finalize(&mut bench);
+        assert_eq!(level_after(&mut bench, 3 * DELAY_MS), level::PREVIOUS);
+        bench.turn([Event::PeerProofs { envelope: bench.envelope_from(N2), proofs: Proofs::default() }]);
+        assert_eq!(level_after(&mut bench, 3 * DELAY_MS), level::CURRENT);
+    }
+}
+
+#[test]
 fn nothing_new_is_written_until_the_upgrade_is_finalized() {
     let mut bench = mixed();
     connect(&mut bench, N3, level::CURRENT, None);
