@@ -58,7 +58,7 @@ struct Seen {
 type Shared = Arc<Mutex<Seen>>;
 
 /// Retries an auth change until it succeeds. Returns whether an earlier attempt may still be in flight.
-async fn change(operator: &RawClient, change: Change) -> bool {
+pub(crate) async fn change(operator: &RawClient, change: Change) -> bool {
     let mut may_follow = false;
     loop {
         match operator.change_auth(change.clone()).await {
@@ -85,7 +85,7 @@ async fn mark(operator: &RawClient) -> u64 {
     revision_of(retry(|| operator.set(set_request(OWN, "mark"))).await.header)
 }
 
-fn role(name: &str, prefix: &str, permissions: &str) -> Change {
+pub(crate) fn role(name: &str, prefix: &str, permissions: &str) -> Change {
     let read = permissions.contains('r');
     let write = permissions.contains('w');
     let keys = vec![v1::KeyPermission { prefix: prefix.to_owned(), read, write, ..Default::default() }];
@@ -97,12 +97,12 @@ fn role(name: &str, prefix: &str, permissions: &str) -> Change {
     })
 }
 
-fn user(name: &str, roles: &[&str]) -> Change {
+pub(crate) fn user(name: &str, roles: &[&str]) -> Change {
     let roles = roles.iter().map(|role| (*role).to_owned()).collect();
     Change::SetUser(v1::User { name: name.to_owned(), roles, ..Default::default() })
 }
 
-fn token_of(user: &str, token: &str) -> v1::Token {
+pub(crate) fn token_of(user: &str, token: &str) -> v1::Token {
     let sha256 = token::digest(token).expect("the token is well-formed");
     v1::Token { user: user.to_owned(), sha256, ..Default::default() }
 }

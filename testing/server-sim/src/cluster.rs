@@ -22,6 +22,7 @@ use tokio::sync::oneshot;
 
 use crate::faults::{Fault, Faults};
 use crate::network::Profile;
+use crate::proxy::sidecar::{self, Sidecar};
 use crate::simulation::{MachineId, Simulation, Task, data_dir};
 use crate::trace::Trace;
 use crate::{RECOVERY, Verdict, Violation, get_request, locked, require, retry};
@@ -61,6 +62,8 @@ pub struct Cluster {
     pub history_limit_bytes: Option<u64>,
     /// The clients' TLS files, if all ports use TLS.
     pub tls: Option<TlsFiles>,
+    /// The proxy at each node's peer URL, if there is one. Must be set before the nodes are listed.
+    pub sidecar: Option<Sidecar>,
     /// The faults injected so far.
     pub faults: Faults,
     /// Collects invariant violations from all tasks.
@@ -296,6 +299,7 @@ impl Cluster {
             tuning,
             history_limit_bytes: None,
             tls: None,
+            sidecar: None,
             faults,
             verdict,
             seen,
@@ -408,7 +412,8 @@ impl Cluster {
     pub fn peer_url(&self, node: usize) -> String {
         let Node { dns_name, address, peer_port, .. } = &self.nodes[node];
         let host = if self.profile().dns_delay.is_some() { dns_name.clone() } else { address.to_string() };
-        format!("{}://{host}:{peer_port}", self.scheme())
+        let port = if self.sidecar.is_some() { sidecar::PORT } else { *peer_port };
+        format!("{}://{host}:{port}", self.scheme())
     }
 
     /// The address on which a node listens for peers.
@@ -508,10 +513,14 @@ impl Cluster {
             stopped,
             Arc::clone(&self.seen),
         );
+        let sidecar = self.sidecar.map(|sidecar| sidecar.serve(self.peer_address(node)));
         let node = &mut self.nodes[node];
         tracing::info!(node = node.name, "starting");
         node.starts_at = None;
         node.running = Some(Running { stop: Some(stop), task: self.simulation.start(node.machine, process) });
+        if let Some(sidecar) = sidecar {
+            self.simulation.spawn(node.machine, sidecar);
+        }
     }
 
     /// Schedules a node to start after `pause`.

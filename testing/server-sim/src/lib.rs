@@ -11,7 +11,7 @@
 //! - [`faults`]: fault injection
 //! - the workloads: [`lifecycle`], [`keys`], [`locks`], [`auth`], [`certificates`], [`liveness`], [`backup`],
 //!   [`majority`], [`takeover`], [`recovery`], [`identity`], [`rejoin`], [`rollout`], [`services`],
-//!   [`deployments`], [`neighbors`], [`schemas`]
+//!   [`deployments`], [`neighbors`], [`schemas`], [`proxy`]
 //! - [`play`]: running one seed, and minimizing a failure
 //! - [`cost`]: a load without faults, whose instructions are counted
 //!
@@ -38,6 +38,7 @@ pub mod majority;
 pub mod neighbors;
 pub mod network;
 pub mod play;
+pub mod proxy;
 pub mod recovery;
 pub mod rejoin;
 pub mod rollout;

@@ -19,7 +19,7 @@ use crate::network::Profile;
 use crate::trace::{Lines, Trace};
 use crate::{
     Violation, auth, backup, certificates, deployments, identity, keys, lifecycle, liveness, locks, majority,
-    neighbors, recovery, rejoin, rollout, schemas, services, takeover,
+    neighbors, proxy, recovery, rejoin, rollout, schemas, services, takeover,
 };
 
 /// Real time after which a seed counts as hung. A seed normally takes seconds.
@@ -66,11 +66,13 @@ pub enum Workload {
     Neighbors,
     /// Writers at all members race under a schema that changes, and no revision may violate it
     Schemas,
+    /// Members call each other through proxies that share and replace their connections
+    Proxy,
 }
 
 impl Workload {
     /// All workloads.
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 20] = [
         Self::Lifecycle,
         Self::Keys,
         Self::Locks,
@@ -90,6 +92,7 @@ impl Workload {
         Self::Deployments,
         Self::Neighbors,
         Self::Schemas,
+        Self::Proxy,
     ];
 
     /// The workload's name on the command line.
@@ -114,6 +117,7 @@ impl Workload {
             Self::Deployments => "deployments",
             Self::Neighbors => "neighbors",
             Self::Schemas => "schemas",
+            Self::Proxy => "proxy",
         }
     }
 
@@ -139,6 +143,7 @@ impl Workload {
             Self::Deployments => deployments::run(cluster, chance),
             Self::Neighbors => neighbors::run(cluster, chance),
             Self::Schemas => schemas::run(cluster, chance),
+            Self::Proxy => proxy::run(cluster, chance),
         }
     }
 }

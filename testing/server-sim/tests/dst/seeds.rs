@@ -4,6 +4,7 @@
 
 use std::process::Command;
 
+use clap::ValueEnum;
 use lograft_server_sim::play::{Scenario, Workload};
 
 /// Runs `lograft-server-sim` and returns its output.
@@ -15,8 +16,8 @@ fn run(arguments: &[&str]) -> String {
     text
 }
 
-fn pass(workload: &str) {
-    let printed = run(&[workload, "--seeds", "1", "--jobs", "1", "--plain"]);
+fn pass(workload: Workload) {
+    let printed = run(&[workload.name(), "--seeds", "1", "--jobs", "1", "--plain"]);
     assert!(printed.contains(": 1 seeds, ") && printed.contains(" 0 failed\n"), "{printed}");
 }
 
@@ -25,94 +26,47 @@ fn a_distant_clients_watch_leaves_a_node_that_is_cut_off() {
     run(&["keys", "--seed", "1772000003", "--seeds", "1", "--jobs", "1"]);
 }
 
-#[test]
-fn acknowledged_writes_survive_the_whole_cluster_lifecycle() {
-    pass("lifecycle");
+/// Defines the test of each workload. It does not compile while one is missing.
+macro_rules! first_seeds {
+    ($($workload:ident: $test:ident,)*) => {
+        const _: fn(Workload) = |workload| match workload {
+            $(Workload::$workload => {})*
+        };
+        $(
+            #[test]
+            fn $test() {
+                pass(Workload::$workload);
+            }
+        )*
+    };
+}
+
+first_seeds! {
+    Lifecycle: acknowledged_writes_survive_the_whole_cluster_lifecycle,
+    Keys: writes_reads_and_watches_match_the_reference_model,
+    Locks: a_lock_has_one_holder_however_long_it_pauses,
+    Auth: no_caller_is_served_beyond_its_permissions,
+    Backup: a_backup_survives_failed_and_partial_uploads,
+    Takeover: a_takeover_keeps_committed_writes_and_spreads_no_corruption,
+    Recover: a_majority_of_the_directories_recovers_all_acknowledged_writes,
+    Majority: a_majority_bootstraps_and_the_others_join_it,
+    Identity: clusters_and_histories_never_mix,
+    Rejoin: members_that_lose_their_disks_return_without_an_operator,
+    Rollout: a_rollout_that_waits_for_readiness_keeps_the_quorum,
+    Services: waiters_mirrors_and_registrations_outlast_all_faults,
+    Deployments: mirrors_keep_running_instances_through_deployments_cuts_and_restores,
+    Repair: a_repair_survives_power_cuts,
+    Certificates: certificates_rotate_and_invalid_ones_are_rejected,
+    Failover: a_leader_serves_soon_after_a_majority_is_connected,
+    Stability: a_minor_disturbance_causes_no_election,
+    Neighbors: a_heavy_tenant_costs_a_quiet_one_neither_time_nor_its_lease,
+    Schemas: no_revision_violates_its_schema_and_no_valid_write_is_refused,
+    Proxy: members_and_only_members_pass_a_proxy,
 }
 
 #[test]
-fn writes_reads_and_watches_match_the_reference_model() {
-    pass("keys");
-}
-
-#[test]
-fn a_lock_has_one_holder_however_long_it_pauses() {
-    pass("locks");
-}
-
-#[test]
-fn no_caller_is_served_beyond_its_permissions() {
-    pass("auth");
-}
-
-#[test]
-fn a_backup_survives_failed_and_partial_uploads() {
-    pass("backup");
-}
-
-#[test]
-fn a_takeover_keeps_committed_writes_and_spreads_no_corruption() {
-    pass("takeover");
-}
-
-#[test]
-fn a_majority_of_the_directories_recovers_all_acknowledged_writes() {
-    pass("recover");
-}
-
-#[test]
-fn a_majority_bootstraps_and_the_others_join_it() {
-    pass("majority");
-}
-
-#[test]
-fn clusters_and_histories_never_mix() {
-    pass("identity");
-}
-
-#[test]
-fn members_that_lose_their_disks_return_without_an_operator() {
-    pass("rejoin");
-}
-
-#[test]
-fn a_rollout_that_waits_for_readiness_keeps_the_quorum() {
-    pass("rollout");
-}
-
-#[test]
-fn waiters_mirrors_and_registrations_outlast_all_faults() {
-    pass("services");
-}
-
-#[test]
-fn mirrors_keep_running_instances_through_deployments_cuts_and_restores() {
-    pass("deployments");
-}
-
-#[test]
-fn a_repair_survives_power_cuts() {
-    pass("repair");
-}
-
-#[test]
-fn certificates_rotate_and_invalid_ones_are_rejected() {
-    pass("certificates");
-}
-
-#[test]
-fn a_leader_serves_soon_after_a_majority_is_connected() {
-    pass("failover");
-}
-
-#[test]
-fn a_minor_disturbance_causes_no_election() {
-    pass("stability");
-}
-
-#[test]
-fn a_heavy_tenant_costs_a_quiet_one_neither_time_nor_its_lease() {
-    pass("neighbors");
+fn a_run_of_all_workloads_leaves_none_out() {
+    assert_eq!(Workload::ALL, Workload::value_variants());
 }
 
 #[test]
