@@ -134,7 +134,7 @@ async fn an_import_that_fails_at_any_batch_prunes_no_further_and_reports_what_it
     store.write_file();
     for (batch, fault) in each_error(4) {
         let before = store.reset(PRUNED).await;
-        let output = store.run(IMPORT, "Kv/Txn", &[(batch, fault)]).await;
+        let output = store.run(IMPORT, "Kv/Apply", &[(batch, fault)]).await;
         let complete = fault.is_transient();
         let is_unknown = fault == Fault::OutcomeUnknown;
         let (added, removed) = if complete { WITH[3] } else { WITHOUT[batch] };
@@ -171,7 +171,7 @@ async fn an_unknown_outcome_of_an_import_is_reported_whichever_batch_fails_first
     for unknown in [0, 1] {
         store.reset(PRUNED).await;
         let faults = [(unknown, Fault::OutcomeUnknown), (1 - unknown, Fault::Rejected)];
-        store.run(IMPORT, "Kv/Txn", &faults).await.reports_if(true, "the counts may be too low");
+        store.run(IMPORT, "Kv/Apply", &faults).await.reports_if(true, "the counts may be too low");
     }
 }
 
@@ -182,7 +182,7 @@ async fn a_conflict_in_any_batch_of_an_import_skips_only_its_key() {
     for (held, number) in [(0..2, 100), (0..2, 291), (2..3, 299), (2..3, 0), (3..4, 99)] {
         store.reset(PRUNED).await;
         let faults: Vec<_> = held.map(|batch| (batch, Fault::Held)).collect();
-        let (child, proxy) = store.spawn(IMPORT, "Kv/Txn", &faults).await;
+        let (child, proxy) = store.spawn(IMPORT, "Kv/Apply", &faults).await;
         proxy.held().await;
         store.client.set(key(number), "theirs").await.expect("a write");
         proxy.release();

@@ -123,18 +123,20 @@ impl Proxy {
         match request.uri().path().rsplit('/').next() {
             // The client then sends each batch as a call of its own.
             Some("Pipeline") => return Ok(Status::unimplemented("").into_http()),
-            // An import then takes several transactions.
-            Some("Apply") => {
-                let details =
-                    ErrorDetails::with_error_info(Reason::RequestTooLarge.as_str(), Reason::DOMAIN, []);
-                return Ok(Status::with_error_details(Code::InvalidArgument, "", details).into_http());
-            }
             Some(name) if name == self.method.name() => {}
             _ => return Ok(self.forward(request.map(Body::new)).await),
         }
         let (head, body) = request.into_parts();
         let encoded = body.collect().await?.to_bytes().slice(PREFIX_BYTES..);
         let mut message = DynamicMessage::decode(self.method.input(), encoded).expect("a request");
+        // An import then takes several transactions.
+        if message
+            .get_field_by_name("changes")
+            .is_some_and(|all| all.as_list().is_some_and(|all| all.len() > 96))
+        {
+            let details = ErrorDetails::with_error_info(Reason::RequestTooLarge.as_str(), Reason::DOMAIN, []);
+            return Ok(Status::with_error_details(Code::InvalidArgument, "", details).into_http());
+        }
         // Not every request has a limit.
         drop(message.try_set_field_by_name("limit", Value::U32(LIMIT as u32)));
         let request = Request::from_parts(head, Body::new(Full::<Bytes>::from(frame(&message))));
@@ -158,8 +160,7 @@ impl Proxy {
     }
 
     fn fault(&self, mut request: DynamicMessage) -> Option<(usize, Fault)> {
-        let is_read_only_txn = self.method.name() == "Txn" && !request.has_field_by_name("success");
-        if is_read_only_txn || request.has_field_by_name("dry_run") {
+        if request.has_field_by_name("dry_run") {
             return None;
         }
         // A retry differs only in this field.

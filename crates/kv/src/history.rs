@@ -5,8 +5,8 @@
 //! records of a key form a chain that starts at the map, or at the key's tombstone. Reads follow these chains
 //! (`store/past.rs`); watches read the log in order (`watcher.rs`).
 //!
-//! The history is bounded in bytes. By default, the limit is much higher for the revisions of the last ten minutes
-//! (`history/retention.rs`). It is divided among folders, so that a heavy writer evicts only its own past
+//! The history is bounded in bytes. By default, the limit is much higher for the revisions of the last ten minutes,
+//! and for the deletions and imports of the last day (`history/retention.rs`). It is divided among folders, so that a heavy writer evicts only its own past
 //! (`history/eviction.rs`). The changesets of quiet folders then outlive the log in an archive (`history/archive.rs`).
 
 mod archive;

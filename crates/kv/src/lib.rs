@@ -43,7 +43,9 @@ pub use command::txn::{
 };
 pub use command::{Command, CommandError, RequestId, UserRef};
 pub use history::changeset::{Author, DeleteCause, Metadata, Version};
-pub use history::retention::{MIN_OLD_HISTORY_BYTES, MIN_RECENT_HISTORY_BYTES, RECENT_HISTORY_MS};
+pub use history::retention::{
+    MIN_OLD_HISTORY_BYTES, MIN_RECENT_HISTORY_BYTES, PROTECTED_HISTORY_MS, RECENT_HISTORY_MS,
+};
 pub use history::{Compacted, HistoryStatus};
 pub use leases::MAX_LEASE_KEYS;
 pub use leases::types::{Attachment, Checkpoint, Label, Lease, RemainingTtl};

@@ -240,7 +240,17 @@ enum Records {
         shared: Shared,
         /// It is here rather than in the author, because this variant has space for it.
         message: Option<Arc<str>>,
+        is_import: bool,
     },
+}
+
+/// What the history records about a write, besides its author.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Note {
+    /// Why the change was made.
+    pub(crate) message: Option<Arc<str>>,
+    /// Whether it came through `Kv.Apply`, and replaced a value.
+    pub(crate) is_import: bool,
 }
 
 impl Changeset {
@@ -248,8 +258,8 @@ impl Changeset {
     ///
     /// Several changes of one key become one, because a key has one state per revision. The API rejects such
     /// transactions, but the state machine must handle every entry.
-    pub(crate) fn new(author: Author, message: Option<Arc<str>>, records: &mut Vec<Record>) -> Self {
-        if records.len() == 1 && message.is_none() {
+    pub(crate) fn new(author: Author, note: Note, records: &mut Vec<Record>) -> Self {
+        if records.len() == 1 && note.message.is_none() && !note.is_import {
             return Self { author, records: Records::One(records.remove(0)) };
         }
         let mut records = std::mem::take(records);
@@ -270,14 +280,21 @@ impl Changeset {
         if repeated.is_empty() {
             let others = records[1..].iter().map(|record| &*record.key);
             let shared = others.fold(Place::of(&records[0].key), Place::and).shared;
+            let Note { message, is_import } = note;
             return Self {
                 author,
-                records: Records::Many { records: records.into(), by_key: by_key.into(), shared, message },
+                records: Records::Many {
+                    records: records.into(),
+                    by_key: by_key.into(),
+                    shared,
+                    message,
+                    is_import,
+                },
             };
         }
         repeated.sort_unstable();
         let distinct = records.into_iter().enumerate().filter(|(at, _)| repeated.binary_search(at).is_err());
-        Self::new(author, message, &mut distinct.map(|(_, record)| record).collect())
+        Self::new(author, note, &mut distinct.map(|(_, record)| record).collect())
     }
 
     /// Returns the place of the keys. O(1).
@@ -294,6 +311,20 @@ impl Changeset {
             Records::One(_) => None,
             Records::Many { message, .. } => message.as_ref(),
         }
+    }
+
+    pub(crate) const fn is_import(&self) -> bool {
+        matches!(self.records, Records::Many { is_import: true, .. })
+    }
+
+    /// Whether this is an import or a client's deletion, which an operator may want to undo much later. An undo cannot
+    /// bring back a key with a lease, so those do not count.
+    pub(super) fn is_protected(&self) -> bool {
+        let is_undoable_deletion = |record: &Record| {
+            record.cause == Some(DeleteCause::Deleted)
+                && record.before.metadata().is_some_and(|old| old.lease == LeaseId::NONE)
+        };
+        self.is_import() || self.records().iter().any(is_undoable_deletion)
     }
 
     /// Returns the records in the order of their operations.

@@ -5,6 +5,8 @@
 //! its oldest changeset. If older changesets of other folders precede that one in the log, they move to the archive.
 //! Watches read only the log, so a folder of large values first loses only those values, which leaves the log intact.
 //!
+//! The limit for old revisions neither counts nor evicts a deletion or an import of the last day.
+//!
 //! The rules and constants of eviction are part of the state machine. Nodes that disagreed about them would diverge.
 
 use std::sync::Arc;
@@ -29,8 +31,10 @@ const BYTES_PER_VISIT: u64 = 14;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Accounts {
     all: Usage,
-    /// The usage of the old revisions.
+    /// The usage of the old revisions, without the protected ones.
     old: Usage,
+    /// Whether any revision can be [protected](Changeset::is_protected).
+    protects: bool,
     /// By [`Search`] and victim: the revision up to which there is nothing to find. It only saves time.
     searched: OrderedMap<Revision>,
 }
@@ -46,19 +50,40 @@ enum Search {
     Values,
 }
 
+/// One of the two limits.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Limit {
+    Old,
+    All,
+}
+
 impl History {
-    /// Divides the limits among folders from now on.
-    pub(crate) fn count_by_folder(&mut self) {
+    /// Divides the limits among folders from now on. With `protects`, also protects deletions and imports.
+    pub(crate) fn count_by_folder(&mut self, protects: bool) {
+        Arc::make_mut(&mut self.accounts).protects = protects;
         let mut all = Usage::by_folder();
         let mut old = Usage::by_folder();
         for (revision, changeset) in self.all_after(Revision::new(0)) {
             let size = changeset.size();
             all.add(changeset.place(), size);
-            if revision <= self.settings.retention.old {
+            if self.counts_as_old(revision, changeset) {
                 old.add(changeset.place(), size);
             }
         }
-        self.accounts = Arc::new(Accounts { all, old, searched: OrderedMap::default() });
+        self.accounts = Arc::new(Accounts { all, old, protects, searched: OrderedMap::default() });
+    }
+
+    /// Exempts the revisions that are old already from the protection that is about to begin. No hour would end it.
+    pub(crate) const fn release_old(&mut self) {
+        self.settings.retention.release_old();
+    }
+
+    fn is_protected(&self, revision: Revision, changeset: &Changeset) -> bool {
+        self.accounts.protects && revision > self.settings.retention.released && changeset.is_protected()
+    }
+
+    fn counts_as_old(&self, revision: Revision, changeset: &Changeset) -> bool {
+        revision <= self.settings.retention.old && !self.is_protected(revision, changeset)
     }
 
     /// Returns the estimated memory use, in bytes.
@@ -96,9 +121,10 @@ impl History {
     /// Charges a changeset that joins the log or, from a snapshot, the archive.
     pub(super) fn charge(&mut self, revision: Revision, changeset: &Changeset) {
         let size = changeset.size();
+        let is_old = self.counts_as_old(revision, changeset);
         let accounts = Arc::make_mut(&mut self.accounts);
         accounts.all.add(changeset.place(), size);
-        if revision <= self.settings.retention.old {
+        if is_old {
             accounts.old.add(changeset.place(), size);
         }
     }
@@ -158,7 +184,7 @@ impl History {
         if self.is_aging(now) && self.settings.retention.last_revision() < self.present {
             self.settings.retention.extend(self.settings.time_ms, self.present, before);
         }
-        self.age(max_work) + self.trim(now, max_work)
+        self.age(max_work) + self.release(max_work) + self.trim(now, max_work)
     }
 
     /// Whether the passage of time can evict anything.
@@ -179,7 +205,9 @@ impl History {
             let mut old = self.settings.retention.old;
             let mut usage = self.accounts.old.clone();
             for (revision, changeset) in self.all_after(old).take_while(|(revision, _)| *revision <= last) {
-                usage.add(changeset.place(), changeset.size());
+                if !self.is_protected(revision, changeset) {
+                    usage.add(changeset.place(), changeset.size());
+                }
                 old = revision;
                 work += changeset.records().len();
                 if work >= max_work {
@@ -191,40 +219,81 @@ impl History {
             if work >= max_work {
                 break;
             }
-            self.settings.retention.end_period();
+            self.settings.retention.end_period(self.accounts.protects);
         }
         work
     }
 
-    /// Returns the usage that exceeds its limit, and the last revision that it covers. Old revisions come first.
-    fn exceeded(&self, data: DataSize) -> Option<(&Usage, Revision)> {
+    /// Counts the protected revisions of expired hours as old. Returns the number of records visited.
+    fn release(&mut self, max_work: usize) -> usize {
+        let mut work = 0;
+        while let Some(last) = self.settings.retention.expired_hour(self.settings.time_ms) {
+            let mut released = self.settings.retention.released;
+            let mut usage = self.accounts.old.clone();
+            for (revision, changeset) in
+                self.all_after(released).take_while(|(revision, _)| *revision <= last)
+            {
+                if changeset.is_protected() {
+                    usage.add(changeset.place(), changeset.size());
+                }
+                released = revision;
+                work += changeset.records().len();
+                if work >= max_work {
+                    break;
+                }
+            }
+            self.settings.retention.released = released;
+            let accounts = Arc::make_mut(&mut self.accounts);
+            accounts.old = usage;
+            // The searches have passed over these revisions.
+            accounts.searched = OrderedMap::default();
+            if work >= max_work {
+                break;
+            }
+            self.settings.retention.end_hour();
+        }
+        work
+    }
+
+    /// Returns the limit that is exceeded. That for old revisions comes first.
+    fn exceeded(&self, data: DataSize) -> Option<Limit> {
         let Accounts { all, old, .. } = &*self.accounts;
         if self.fixed_limit_bytes(data).is_none() && old.total_bytes() > data.old_limit_bytes() {
-            Some((old, self.settings.retention.old))
+            Some(Limit::Old)
         } else {
-            (all.total_bytes() > self.limit_bytes(data, data)).then_some((all, self.present))
+            (all.total_bytes() > self.limit_bytes(data, data)).then_some(Limit::All)
         }
+    }
+
+    fn may_evict(&self, limit: Limit, revision: Revision, changeset: &Changeset) -> bool {
+        limit == Limit::All || !self.is_protected(revision, changeset)
     }
 
     /// Evicts until the history is within its limits; see the [module](self). Returns the number of records visited.
     fn trim(&mut self, data: DataSize, max_work: usize) -> usize {
         let mut work = 0;
         while work < max_work
-            && let Some((usage, last)) = self.exceeded(data)
+            && let Some(limit) = self.exceeded(data)
         {
-            let first = self.log.get(0).map(Changeset::place);
-            let (victim, size) = usage.victim(first);
-            let is_first = first.is_some_and(|first| victim.has(first));
+            let (usage, last) = match limit {
+                Limit::Old => (&self.accounts.old, self.settings.retention.old),
+                Limit::All => (&self.accounts.all, self.present),
+            };
+            let (victim, size) = usage.victim(self.log.get(0).map(Changeset::place));
             work += if !self.archive.is_empty()
-                && let Some(revision) = self.oldest_of(&victim, Search::Archive)
+                && let Some(revision) = self.oldest_of(&victim, Search::Archive, limit)
             {
                 mark!(HistoryArchiveEvicted);
                 let changeset = self.archive.remove(revision);
                 self.discard(revision, &changeset)
-            } else if is_first {
+            } else if let Some(first) = self.log.get(0)
+                && victim.has(first.place())
+                && self.may_evict(limit, self.floor.next(), first)
+            {
                 self.evict_first()
             } else if size.is_mostly_values()
-                && let Some(revision) = self.oldest_of(&victim, Search::Values).filter(|found| *found <= last)
+                && let Some(revision) =
+                    self.oldest_of(&victim, Search::Values, limit).filter(|found| *found <= last)
             {
                 self.drop_values(revision)
             } else {
@@ -235,14 +304,15 @@ impl History {
     }
 
     /// Continues the last such search. Changesets join only at the end, and never regain their values.
-    fn oldest_of(&mut self, victim: &Victim, search: Search) -> Option<Revision> {
+    fn oldest_of(&mut self, victim: &Victim, search: Search, limit: Limit) -> Option<Revision> {
         let mut id = victim.id();
-        id.push(search as u8);
+        id.extend([search as u8, limit as u8]);
         let searched = self.accounts.searched.get(&id).copied().unwrap_or_default();
         let mut passed = searched;
         let mut is_wanted = |(revision, changeset): &(Revision, &Changeset)| {
             let is_wanted = victim.has(changeset.place())
-                && (matches!(search, Search::Archive) || changeset.size().value_bytes > 0);
+                && (matches!(search, Search::Archive) || changeset.size().value_bytes > 0)
+                && self.may_evict(limit, *revision, changeset);
             if !is_wanted {
                 passed = *revision;
             }
@@ -308,6 +378,7 @@ impl History {
 
     /// Drops the values of a revision. Returns the number of records visited.
     fn drop_values(&mut self, revision: Revision) -> usize {
+        let is_old = self.get(revision).is_some_and(|changeset| self.counts_as_old(revision, changeset));
         let changeset = self.position(revision).and_then(|position| self.log.get_mut(position));
         let Some(changeset) = changeset.filter(|changeset| changeset.size().value_bytes > 0) else {
             return 0;
@@ -325,7 +396,6 @@ impl History {
             records.iter().map(|record| ChangeLine::value_share(revision, record).1).sum::<u64>();
         let work = records.len();
         self.last_dropped = self.last_dropped.max(revision);
-        let is_old = revision <= self.settings.retention.old;
         Arc::make_mut(&mut self.accounts).refund(changeset.place(), values, is_old);
         work
     }
@@ -354,7 +424,7 @@ impl History {
 
     /// Removes a changeset that has left the log or the archive from all totals. Returns the number of its records.
     fn discard(&mut self, revision: Revision, changeset: &Changeset) -> usize {
-        let is_old = revision <= self.settings.retention.old;
+        let is_old = self.counts_as_old(revision, changeset);
         Arc::make_mut(&mut self.accounts).refund(changeset.place(), changeset.size(), is_old);
         self.uncount(revision, changeset);
         changeset.records().len()

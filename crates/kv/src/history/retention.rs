@@ -2,12 +2,18 @@
 //!
 //! Recent revisions are tracked by the minute, and only while the history exceeds the limit for old revisions. A
 //! smaller history loses nothing with age, so it needs no log entries to measure time.
+//!
+//! Deletions and imports are *protected* for a day: they do not count as old until then. For them, the old revisions of
+//! the last day are tracked by the hour.
 
-use lograft_types::Revision;
+use lograft_types::{Revision, is_default};
 use serde::{Deserialize, Serialize};
 
 /// A revision is recent for at least this long: twice the period that Kubernetes expects.
 pub const RECENT_HISTORY_MS: u64 = 10 * PERIOD_MS;
+
+/// A deletion or an import is protected for at least this long.
+pub const PROTECTED_HISTORY_MS: u64 = 24 * HOUR_MS;
 
 /// The default limit for recent revisions is at least this many bytes.
 pub const MIN_RECENT_HISTORY_BYTES: u64 = 256 << 20;
@@ -20,6 +26,9 @@ const OLD_DIVISOR: u64 = 4;
 
 /// The revisions of one such period become old together.
 const PERIOD_MS: u64 = 60_000;
+
+/// The revisions of one such period lose their protection together.
+const HOUR_MS: u64 = 60 * PERIOD_MS;
 
 /// An upper bound on how much more the history charges for a deleted pair than the length of its snapshot line.
 const PAIR_EXTRA_BYTES: u64 = 180;
@@ -65,9 +74,15 @@ pub(crate) struct RevisionAges {
     pub(super) old: Revision,
     /// Oldest first.
     periods: Vec<Period>,
+    /// The last revision that has lost its protection. At most `old`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) released: Revision,
+    /// The hours whose revisions are old, but still protected. Oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    hours: Vec<Period>,
 }
 
-/// The recent revisions of one minute.
+/// The revisions of one minute or hour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Period {
@@ -82,16 +97,29 @@ struct Period {
 impl RevisionAges {
     /// Returns the fields in the order of their encoding.
     pub(crate) fn numbers(&self) -> impl Iterator<Item = u64> {
-        let periods = self.periods.iter();
-        let periods = periods.flat_map(|period| [period.revision.get(), period.clock_ms, period.data_bytes]);
-        [self.behind_ms, self.stalled_ms, self.old.get()].into_iter().chain(periods)
+        let numbers = |period: &Period| [period.revision.get(), period.clock_ms, period.data_bytes];
+        let periods = self.periods.iter().flat_map(numbers);
+        let released = (!is_default(&self.released)).then_some(self.released.get());
+        let hours = self.hours.iter().flat_map(numbers);
+        [self.behind_ms, self.stalled_ms, self.old.get()]
+            .into_iter()
+            .chain(periods)
+            .chain(released)
+            .chain(hours)
     }
 
     /// Returns the length of the JSON encoding without its numbers, in bytes.
     pub(crate) fn syntax_bytes(&self) -> usize {
         let period = r#"{"revision":,"clock_ms":,"data_bytes":},"#.len();
-        r#"{"behind_ms":,"stalled_ms":,"old":,"periods":[]}"#.len()
-            + (self.periods.len() * period).saturating_sub(",".len())
+        let list = |periods: &[Period]| (periods.len() * period).saturating_sub(",".len());
+        let mut bytes = r#"{"behind_ms":,"stalled_ms":,"old":,"periods":[]}"#.len() + list(&self.periods);
+        if !is_default(&self.released) {
+            bytes += r#","released":"#.len();
+        }
+        if !self.hours.is_empty() {
+            bytes += r#","hours":[]"#.len() + list(&self.hours);
+        }
+        bytes
     }
 
     /// Returns the last revision that is old or belongs to a period.
@@ -116,7 +144,10 @@ impl RevisionAges {
         let (behind_ms, stalled_ms) = self.lag_at(latest_ms, time_ms);
         let is_set_back = behind_ms.saturating_sub(self.behind_ms) > PERIOD_MS;
         let clock_ms = latest_ms.max(time_ms).saturating_add(stalled_ms);
-        self.periods.first().is_some_and(|first| is_set_back || first.is_expired(clock_ms))
+        let is_due = |periods: &[Period], lasts_ms| {
+            periods.first().is_some_and(|first| is_set_back || first.is_older(lasts_ms, clock_ms))
+        };
+        is_due(&self.periods, RECENT_HISTORY_MS) || is_due(&self.hours, PROTECTED_HISTORY_MS)
     }
 
     /// Notes that the revisions up to `revision` are recent, and that the data had a size until that revision.
@@ -130,12 +161,36 @@ impl RevisionAges {
     /// Returns the last revision of the oldest period, if that is no longer recent.
     pub(super) fn expired(&self, latest_ms: u64) -> Option<Revision> {
         let first = self.periods.first()?;
-        first.is_expired(latest_ms.saturating_add(self.stalled_ms)).then_some(first.revision)
+        first.is_older(RECENT_HISTORY_MS, latest_ms.saturating_add(self.stalled_ms)).then_some(first.revision)
     }
 
-    /// Removes the oldest period, whose revisions are now counted as old.
-    pub(super) fn end_period(&mut self) {
-        self.old = self.periods.remove(0).revision.max(self.old);
+    /// Removes the oldest period, whose revisions are now counted as old. With `protects`, it joins its hour.
+    pub(super) fn end_period(&mut self, protects: bool) {
+        let ended = self.periods.remove(0);
+        self.old = ended.revision.max(self.old);
+        if protects {
+            let hour = self.hours.pop_if(|last| last.clock_ms / HOUR_MS == ended.clock_ms / HOUR_MS);
+            let data_bytes = hour.map_or(0, |hour| hour.data_bytes).max(ended.data_bytes);
+            self.hours.push(Period { data_bytes, ..ended });
+        }
+    }
+
+    /// Returns the last revision of the oldest hour, if that is no longer protected.
+    pub(super) fn expired_hour(&self, latest_ms: u64) -> Option<Revision> {
+        let first = self.hours.first()?;
+        first
+            .is_older(PROTECTED_HISTORY_MS, latest_ms.saturating_add(self.stalled_ms))
+            .then_some(first.revision)
+    }
+
+    /// Removes the oldest hour, whose protected revisions are now counted as old.
+    pub(super) fn end_hour(&mut self) {
+        self.released = self.hours.remove(0).revision.max(self.released);
+    }
+
+    /// Lets the revisions that are old already stay so, when protection begins.
+    pub(super) const fn release_old(&mut self) {
+        self.released = self.old;
     }
 
     /// Returns the default limit for recent revisions, in bytes, after the data has changed from `before` to `now`.
@@ -143,14 +198,14 @@ impl RevisionAges {
     /// What the data has shrunk by is added. A deletion only moves memory from the map to the history, so it has no
     /// reason to evict anything.
     pub(super) fn recent_limit_bytes(&self, before: DataSize, now: DataSize) -> u64 {
-        let sizes = self.periods.iter().map(|period| period.data_bytes);
+        let sizes = self.periods.iter().chain(&self.hours).map(|period| period.data_bytes);
         let peak_bytes = sizes.fold(before.charged_bytes().max(now.charged_bytes()), u64::max);
         peak_bytes.max(MIN_RECENT_HISTORY_BYTES).saturating_add(peak_bytes - now.charged_bytes())
     }
 }
 
 impl Period {
-    const fn is_expired(&self, clock_ms: u64) -> bool {
-        clock_ms.saturating_sub(self.clock_ms) > RECENT_HISTORY_MS
+    const fn is_older(&self, age_ms: u64, clock_ms: u64) -> bool {
+        clock_ms.saturating_sub(self.clock_ms) > age_ms
     }
 }

@@ -99,6 +99,8 @@ pub(crate) struct ChangeLine<'a> {
     pub(crate) author: Option<Cow<'a, Author>>,
     /// Absent unless `op` is 0.
     pub(crate) message: Option<Arc<str>>,
+    /// False unless `op` is 0.
+    pub(crate) is_import: bool,
     pub(crate) record: Cow<'a, Record>,
 }
 
@@ -119,6 +121,7 @@ impl<'a> ChangeLine<'a> {
             op,
             author: (op == 0).then_some(Cow::Borrowed(&changeset.author)),
             message: changeset.message().filter(|_| op == 0).cloned(),
+            is_import: op == 0 && changeset.is_import(),
             record: Cow::Borrowed(record),
         })
     }
@@ -144,7 +147,7 @@ impl<'a> ChangeLine<'a> {
             self.revision.get(),
             self.op.into(),
             self.author.as_ref().map_or(0, |author| author.time_ms),
-            u64::from(*is_delete) + cause.map_or(0, |cause| cause as u64),
+            u64::from(*is_delete) + cause.map_or(0, |cause| cause as u64) + (u64::from(self.is_import) << 32),
             before.since().get(),
             size_bytes,
             create_revision,
@@ -179,9 +182,10 @@ impl<'a> ChangeLine<'a> {
         let texts: usize = self.texts().map(|field| 1 + field.encoded_len()).sum();
         let delete =
             if self.record.is_delete { DELETE.len() + cause_field(self.record.cause).len() } else { 0 };
+        let import = if self.is_import { IMPORT.len() } else { 0 };
         named("{\"change\":", self.revision.get())
             + position
-            + (texts + delete) as u64
+            + (texts + import + delete) as u64
             + state_bytes(&self.record)
     }
 
@@ -195,6 +199,9 @@ impl<'a> ChangeLine<'a> {
         for field in self.texts() {
             out.push(b',');
             field.append_to(out);
+        }
+        if self.is_import {
+            out.extend_from_slice(IMPORT);
         }
         let Record { key, is_delete, cause, before } = &*self.record;
         if *is_delete {
@@ -217,6 +224,9 @@ impl<'a> ChangeLine<'a> {
         out.push(b'}');
     }
 }
+
+/// The field that marks the first change of an import.
+pub(super) const IMPORT: &[u8] = b",\"import\":true";
 
 /// The field that marks a deletion.
 pub(super) const DELETE: &[u8] = b",\"delete\":true";

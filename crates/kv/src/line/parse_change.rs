@@ -9,7 +9,7 @@ use lograft_types::Revision;
 use lograft_types::mismatch::Mismatch;
 use serde::de::IgnoredAny;
 
-use super::change::{ChangeLine, DELETE, cause_field};
+use super::change::{ChangeLine, DELETE, IMPORT, cause_field};
 use super::field::Field;
 use super::parse::{take_metadata, take_number};
 use crate::command::effect::VersionedValue;
@@ -29,6 +29,7 @@ pub(super) fn take_change(rest: &mut &[u8]) -> Option<ChangeLine<'static>> {
     };
     let message =
         if op == 0 && rest.starts_with(b",\"message") { Some(take_name(rest, "message")?) } else { None };
+    let is_import = op == 0 && skip(rest, IMPORT).is_some();
     let is_delete = skip(rest, DELETE).is_some();
     let cause = if is_delete { take_cause(rest) } else { None };
     let state_start = rest.len();
@@ -53,14 +54,15 @@ pub(super) fn take_change(rest: &mut &[u8]) -> Option<ChangeLine<'static>> {
         op,
         author,
         message,
+        is_import,
         record: Cow::Owned(Record { key, is_delete, cause, before }),
     })
 }
 
 /// Describes a line that [`take_change`] rejected.
 pub(super) fn change_error(line: &[u8]) -> Mismatch {
-    const FIELDS: &str = "change time_ms op user user64 message message64 delete cause key key64 absent_since \
-                          size value value64 create_revision mod_revision version lease";
+    const FIELDS: &str = "change time_ms op user user64 message message64 import delete cause key key64 \
+                          absent_since size value value64 create_revision mod_revision version lease";
     let fields: BTreeMap<String, IgnoredAny> = serde_json::from_slice(line).unwrap_or_default();
     match fields.keys().find(|name| !FIELDS.split(' ').any(|known| known == *name)) {
         Some(name) => Mismatch::UnknownField(name.clone()),

@@ -23,7 +23,7 @@ use crate::command::json::{Parts, plain_key_of_set};
 use crate::command::selection::KeyRange;
 use crate::command::txn::{MAX_RETURNED_BYTES, Op, Txn};
 use crate::command::{Command, CommandError, RequestId, UserRef};
-use crate::history::changeset::{Before, Changeset, DeleteCause, Metadata, Record};
+use crate::history::changeset::{Before, Changeset, DeleteCause, Metadata, Note, Record};
 use crate::history::retention::DataSize;
 use crate::leases::types::{Attachment, Lease};
 use crate::line::Totals;
@@ -175,7 +175,7 @@ impl Store {
         if let Command::Annotated(annotation, command) = command {
             return self.execute_annotated(index, user, *annotation, *command);
         }
-        self.execute_bare(index, user, "", command)
+        self.execute_bare(index, user, Note::default(), command)
     }
 
     pub(super) fn execute_annotated(
@@ -189,7 +189,11 @@ impl Store {
             Ok(schemas) => schemas,
             Err(refusal) => return Outcome { revision: self.revision, effect: Effect::Refused(refusal) },
         };
-        let mut outcome = self.execute_bare(index, user, &annotation.message, command);
+        let note = Note {
+            message: (!annotation.message.is_empty()).then(|| annotation.message.into()),
+            is_import: annotation.is_brief && self.is_enabled(Feature::UndoForADay),
+        };
+        let mut outcome = self.execute_bare(index, user, note, command);
         if let Effect::Txn(effect) = &mut outcome.effect {
             if let Some(schemas) = schemas.filter(|_| effect.succeeded) {
                 self.schemas = schemas;
@@ -201,13 +205,7 @@ impl Store {
         outcome
     }
 
-    fn execute_bare(
-        &mut self,
-        index: LogIndex,
-        user: Option<&str>,
-        message: &str,
-        command: Command,
-    ) -> Outcome {
+    fn execute_bare(&mut self, index: LogIndex, user: Option<&str>, note: Note, command: Command) -> Outcome {
         let next = self.revision.next();
         let before = self.data_size();
         self.deletions_bytes = Some(self.capacity().deletions_bytes(self.memory(), self.feature_level()));
@@ -307,7 +305,7 @@ impl Store {
             }
         };
         self.leases.end_vacated();
-        self.record_changes(user, message, before, max_trimmed);
+        self.record_changes(user, note, before, max_trimmed);
         Outcome { revision: self.revision, effect }
     }
 
@@ -325,8 +323,11 @@ impl Store {
         if begins(Feature::LargerCapacity) {
             self.divide_capacity();
         }
-        if begins(Feature::HistoryByFolder) {
-            self.history.count_by_folder();
+        if begins(Feature::UndoForADay) {
+            self.history.release_old();
+        }
+        if begins(Feature::HistoryByFolder) || begins(Feature::UndoForADay) {
+            self.history.count_by_folder(self.is_enabled(Feature::UndoForADay));
         }
         if begins(Feature::RootTokenOnce) {
             self.auth = self.auth.with_root_tokens_recorded();
@@ -347,7 +348,7 @@ impl Store {
     pub(super) fn record_changes(
         &mut self,
         user: Option<&str>,
-        message: &str,
+        mut note: Note,
         before: DataSize,
         (max_records, max_tombstones): (usize, usize),
     ) {
@@ -360,9 +361,9 @@ impl Store {
             self.tombstones.compact(self.revision);
             return;
         }
-        let message = (!message.is_empty()).then(|| message.into());
+        note.is_import &= self.changes.iter().any(|record| record.before.metadata().is_some());
         let changeset =
-            (changed > 0).then(|| Changeset::new(self.history.author(user), message, &mut self.changes));
+            (changed > 0).then(|| Changeset::new(self.history.author(user), note, &mut self.changes));
         let evicted = self.history.record(changeset, (before, self.data_size()), max_records)
             + self.tombstones.trim(self.history.floor(), changed + max_tombstones);
         self.touched_keys = self.touched_keys.max(changed).max(evicted);

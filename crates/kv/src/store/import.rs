@@ -127,7 +127,7 @@ impl Store {
                     None => store.delete(&key, next, None),
                 };
             }
-            store.record_changes(None, "", before, (0, 0));
+            store.record_changes(None, Default::default(), before, (0, 0));
         }
         ended.into_iter().for_each(|id| store.leases.remove(id));
         store.history.compact(compacted);

@@ -42,7 +42,7 @@ use super::{Pair, Store};
 use crate::access::state::AuthState;
 use crate::command::effect::VersionedValue;
 use crate::history::History;
-use crate::history::changeset::{Author, Before, Changeset, Record};
+use crate::history::changeset::{Author, Before, Changeset, Note, Record};
 use crate::leases::Leases;
 use crate::line::change::{ChangeLine, HistoryLine};
 use crate::line::parse::{LineError, parse_line};
@@ -339,7 +339,7 @@ pub struct StoreCheck {
     usage: Usage,
     /// The revision whose change lines are being read, with its author and its records so far.
     open: Option<(Revision, Author, Vec<Record>)>,
-    open_message: Option<Arc<str>>,
+    open_note: Note,
     /// The length of the values that the `open` revision has replaced.
     open_bytes: u64,
     /// The revision of the last change line.
@@ -404,7 +404,7 @@ impl StoreCheck {
                 store.cluster = cluster;
                 store.divide_capacity();
                 if store.is_enabled(Feature::HistoryByFolder) {
-                    store.history.count_by_folder();
+                    store.history.count_by_folder(store.is_enabled(Feature::UndoForADay));
                 }
             }
             Line::Schema(schema) => store.schemas.insert(schema),
@@ -441,7 +441,7 @@ impl StoreCheck {
 
     fn add_change(&mut self, change: ChangeLine<'static>) -> Result<(), LineError> {
         self.change_totals.add(Totals { hash_sum: change.hash(), size_bytes: change.line_bytes() });
-        let ChangeLine { revision, op, author, message, record } = change;
+        let ChangeLine { revision, op, author, message, is_import, record } = change;
         if let Some(author) = author {
             let previous = Revision::new(revision.get() - 1);
             let settings = &self.store.history.settings;
@@ -455,7 +455,7 @@ impl StoreCheck {
             }
             self.close_changeset()?;
             self.open = Some((revision, author.into_owned(), Vec::new()));
-            self.open_message = message;
+            self.open_note = Note { message, is_import };
             self.last_change = Some(revision);
         }
         let open =
@@ -481,7 +481,7 @@ impl StoreCheck {
         let has_dropped = records.iter().any(|record| matches!(record.before, Before::Dropped(_)));
         let is_mixed = has_dropped && records.iter().any(|record| record.value().is_some());
         let count = records.len();
-        let changeset = Changeset::new(author, self.open_message.take(), &mut records);
+        let changeset = Changeset::new(author, std::mem::take(&mut self.open_note), &mut records);
         if is_mixed || changeset.records().len() != count {
             return Err(LineError::History { revision });
         }

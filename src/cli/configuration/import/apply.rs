@@ -187,6 +187,11 @@ fn can_split(plan: &Plan, batch: &[Change], error: &Error) -> bool {
     is_too_large && error.outcome() != Outcome::Unknown && batch.len() > 1 && !plan.is_indivisible
 }
 
+/// Whether the cluster is not upgraded yet, and a plain transaction can write the batch instead.
+fn lacks_apply(plan: &Plan, batch: &[Change], error: &Error) -> bool {
+    error.reason() == Some(Reason::UpgradeRequired) && plan.schema.is_none() && batches::is_small(batch)
+}
+
 /// Checks the batches that a schema may apply to, and splits the plan as [`apply`] would.
 pub(super) async fn rehearse(client: &Client, plan: &mut Plan) -> Result<(), Error> {
     if plan.batches.len() > 1 && !plan.is_indivisible {
@@ -198,10 +203,7 @@ pub(super) async fn rehearse(client: &Client, plan: &mut Plan) -> Result<(), Err
             Ok(_) => {}
             Err(error) if can_split(plan, &batch, &error) => plan.batches = batches::split(batch),
             // Such a cluster has no schemas.
-            Err(error)
-                if error.reason() == Some(Reason::UpgradeRequired)
-                    && plan.schema.is_none()
-                    && batches::is_small(&batch) => {}
+            Err(error) if lacks_apply(plan, &batch, &error) => {}
             Err(error) => return Err(error),
         }
     }
@@ -231,18 +233,23 @@ async fn attempt(
     batch: &[Change],
     guards: &[v1::Compare],
 ) -> Result<Attempt, Error> {
-    let written = if plan.schema.is_none() && batches::is_small(batch) {
-        let (mut compare, success): (Vec<_>, _) = batch
-            .iter()
-            .flat_map(Change::writes)
-            .map(|change| (comparison(change), operation(change)))
-            .unzip();
-        compare.extend_from_slice(guards);
-        let response = client.raw().txn(v1::TxnRequest { compare, success, ..Default::default() }).await?;
-        response.succeeded.then_some(response.header)
-    } else {
-        let response = client.raw().apply(apply_request(plan, batch, guards)).await?;
-        response.succeeded.then_some(response.header)
+    // The history keeps what Apply replaces for a day. Only a cluster below feature level 6 lacks that method.
+    let written = match client.raw().apply(apply_request(plan, batch, guards)).await {
+        Err(error) if lacks_apply(plan, batch, &error) => {
+            let (mut compare, success): (Vec<_>, _) = batch
+                .iter()
+                .flat_map(Change::writes)
+                .map(|change| (comparison(change), operation(change)))
+                .unzip();
+            compare.extend_from_slice(guards);
+            let response =
+                client.raw().txn(v1::TxnRequest { compare, success, ..Default::default() }).await?;
+            response.succeeded.then_some(response.header)
+        }
+        response => {
+            let response = response?;
+            response.succeeded.then_some(response.header)
+        }
     };
     if let Some(header) = written {
         return Ok(Attempt::Written { revision: header.map_or(0, |header| header.revision) });

@@ -200,7 +200,7 @@ fn a_history_with_a_gap_or_a_contradiction_is_refused() {
 #[test]
 fn a_history_may_have_gaps_only_up_to_the_last_restore() {
     let mut store = store_of(&[(b"a", b"")]);
-    let restore = |revision| Command::Bump { revision: Revision::new(revision) };
+    let restore = |revision| Command::Bump { revision: Revision::new(revision), ages_keys: false };
     for (command, restored) in
         [(restore(10), 10), (set(b"a", b""), 10), (restore(20), 20), (set(b"a", b""), 20)]
     {

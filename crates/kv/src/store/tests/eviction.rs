@@ -354,3 +354,68 @@ fn tombstones_exceed_their_limit_while_the_history_needs_them() {
     assert_eq!(idle(&mut store, START_MS), 1);
     assert_eq!((store.tombstones.len(), store.compacted_through()), (MAX_TOMBSTONES, before.next()));
 }
+
+/// Returns a store at `feature_level` in which `replace` has just replaced 40 MiB, and the revision before that.
+fn after_replacing(feature_level: u32, replace: fn(&mut Store)) -> (Store, Revision) {
+    let mut store = Store::new();
+    store.run(&Command::Upgrade { feature_level });
+    tick(&mut store, START_MS);
+    set_all(&mut store, (0..40).map(|number| format!("app/{number}")), &"x".repeat(MIB), 1);
+    let before = store.revision();
+    replace(&mut store);
+    (store, before)
+}
+
+fn overwrite_all(store: &mut Store, is_brief: bool) {
+    let set = |number| Op::Set {
+        key: format!("app/{number}").into(),
+        value: Some(bytes("new")),
+        lease: Attachment::None,
+        prev_kv: false,
+    };
+    let txn = Command::Txn(Txn { success: (0..40).map(set).collect(), ..Txn::default() });
+    let annotation = crate::Annotation { is_brief, message: "why".into(), ..Default::default() };
+    store.apply_command(store.applied().next(), &Command::Annotated(annotation.into(), txn.into()));
+}
+
+#[test]
+fn what_a_deletion_or_an_import_has_replaced_stays_for_a_day() {
+    let day_ms = 24 * 60 * MINUTE_MS;
+    let current = lograft_types::level::CURRENT;
+    let delete: fn(&mut Store) = |store| delete_prefix(store, "app/");
+    for (feature_level, replace, is_protected) in [
+        (current, delete, true),
+        (current, |store| overwrite_all(store, true), true),
+        (current, |store| overwrite_all(store, false), false),
+        (6, delete, false),
+    ] {
+        let (mut store, before) = after_replacing(feature_level, replace);
+        let can_undo = |store: &Store| {
+            (0..40).all(|number| store.get_at(format!("app/{number}").as_bytes(), before).is_ok())
+        };
+        assert!(can_undo(&store));
+        // Overwrites in the same folder and in another one age as ever.
+        for (minute, key) in [(20, "app/busy"), (40, "busy"), (60, "app/busy")] {
+            idle(&mut store, START_MS + minute * MINUTE_MS);
+            tick(&mut store, START_MS + minute * MINUTE_MS);
+            churn(&mut store, key, 50);
+        }
+        idle(&mut store, START_MS + 90 * MINUTE_MS);
+        let mut store = reloaded(&store);
+        idle(&mut store, START_MS + day_ms);
+        assert_eq!(can_undo(&store), is_protected);
+        assert!(size_mib(&store) <= 32 + 41);
+
+        idle(&mut store, START_MS + day_ms + 3 * 60 * MINUTE_MS);
+        assert!(!can_undo(&reloaded(&store)) && size_mib(&store) <= 32);
+    }
+}
+
+#[test]
+fn a_protected_deletion_gives_way_to_a_lower_limit() {
+    let (mut store, _) = after_replacing(lograft_types::level::CURRENT, |store| delete_prefix(store, "app/"));
+    idle(&mut store, START_MS + 20 * MINUTE_MS);
+    store.run(&Command::LimitHistory { limit_bytes: 8 * MIB as u64 });
+    idle(&mut store, START_MS + 21 * MINUTE_MS);
+    assert!(size_mib(&reloaded(&store)) <= 8);
+}
