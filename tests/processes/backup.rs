@@ -326,3 +326,45 @@ async fn a_restore_before_every_start_restores_only_a_new_cluster() {
     cluster.ready().await;
     assert_eq!(contents(&cluster.nodes[0]).await.1.len(), KEYS);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_expires_the_keys_whose_ttl_has_ended_unless_a_flag_keeps_them() {
+    use std::time::Duration;
+
+    use lograft_client::{Client, Ttl};
+
+    const SHORT: Duration = Duration::from_secs(15);
+    const LONG: Duration = Duration::from_secs(3600);
+    let source = Cluster::start(1).await;
+    let client = Client::from(source.lograft());
+    client.set("token", "").ttl(SHORT).await.unwrap();
+    client.set("override", "").ttl(LONG).await.unwrap();
+    let lease =
+        client.raw().grant(v1::GrantRequest { ttl_ms: 15_000, ..Default::default() }).await.unwrap().id;
+    client.raw().set(v1::SetRequest { key: "held".into(), lease, ..Default::default() }).await.unwrap();
+    let file = source.nodes[0].data_dir.with_extension("db").display().to_string();
+    assert_eq!(run(&["backup", &file, "--endpoints", &source.nodes[0].endpoint()]).0, 0);
+    source.nodes[0].eventually_gets("held", |value| value.is_none()).await;
+
+    for (size, flags) in [(3, &[][..]), (1, &["--keep-ttls"])] {
+        let mut cluster = Cluster::new(size);
+        for node in &mut cluster.nodes {
+            let arguments = node.arguments();
+            let own = arguments[1..].iter().map(String::as_str);
+            let restored = run(&[&["restore", &file][..], flags, &own.collect::<Vec<_>>()].concat());
+            assert_eq!(restored.0, 0, "{restored:?}");
+            node.start();
+        }
+        let keeps = !flags.is_empty();
+        let is_served = |value: Option<&str>| {
+            assert_eq!(value.is_some(), keeps, "the first read");
+            true
+        };
+        cluster.nodes[0].eventually_gets("token", is_served).await;
+        let client = Client::from(cluster.lograft());
+        assert!(client.get("held").await.unwrap().is_some(), "its holder may still run");
+        let Ttl::Left(left) = client.ttl("override").await.unwrap() else { panic!("a TTL") };
+        assert!(left > LONG / 2 && (keeps || left < LONG - SHORT / 2), "{left:?}");
+        cluster.converge().await;
+    }
+}

@@ -81,6 +81,8 @@ pub struct ServerConfig {
     pub backup_retention: Duration,
     /// Whether a restore yields to a cluster that the node finds when it starts.
     pub restores_tentatively: bool,
+    /// Whether a restore gives keys the TTLs that they had left in the backup, however old that is.
+    pub restore_keeps_ttls: bool,
     /// The file with a token that the user `root` gets once, when auth is enabled.
     pub root_token_file: Option<PathBuf>,
     /// Whether to disable auth for the whole cluster, to recover from lost operator credentials.
@@ -361,6 +363,7 @@ impl ServerConfig {
                 Duration::from_secs(1)..=Duration::from_hours(100 * 8766),
             )?),
             restores_tentatively: false,
+            restore_keeps_ttls: false,
             root_token_file: file(layers, "root-token-file"),
             disable_auth: layers.is_on("disable-auth")?,
             notifies_systemd: true,

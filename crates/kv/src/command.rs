@@ -76,6 +76,9 @@ pub enum Command {
     Bump {
         /// The new revision. The store's revision never decreases.
         revision: Revision,
+        /// Whether the time since the previous entry counts against the TTLs of keys. Those that it exceeds expire in
+        /// the revision after `revision`. All members must support [`Feature::RestoreAgesKeys`].
+        ages_keys: bool,
     },
     /// Grants a lease.
     Grant {

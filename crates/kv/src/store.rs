@@ -81,6 +81,8 @@ pub struct Store {
     deletions_bytes: Option<u64>,
     /// The number of keys that the last command changed or scanned.
     touched_keys: usize,
+    /// How much later than all earlier entries the last one is, by the leaders' clocks; 0 if that is unknown.
+    pause_ms: u64,
     applied: LogIndex,
     revision: Revision,
     totals: Totals,
@@ -123,6 +125,7 @@ impl Store {
             changes: Vec::new(),
             deletions_bytes: Some(u64::MAX),
             touched_keys: 0,
+            pause_ms: 0,
             applied: LogIndex::ZERO,
             revision: Revision::EMPTY_STORE,
             totals: Totals::default(),

@@ -303,7 +303,7 @@ pub(crate) fn steps() -> impl Strategy<Value = Vec<Step>> {
         30 => transactions(keys()).prop_map(Command::Txn),
         14 => plain_commands(),
         4 => revision().prop_map(|through| Command::CompactTombstones { through }),
-        4 => (0..8_u64).prop_map(|revision| Command::Bump { revision: Revision::new(revision) }),
+        4 => (0..8_u64).prop_map(|revision| Command::Bump { revision: Revision::new(revision), ages_keys: false }),
     ];
     let user = prop::option::of(prop::sample::select(vec!["ann", "bob", "é\"\n", "\0\0\0"]));
     let step = (command, user, prop::option::of(0..200_u64));
@@ -312,8 +312,8 @@ pub(crate) fn steps() -> impl Strategy<Value = Vec<Step>> {
             let steps = steps.into_iter().zip(0..).map(|((command, user, jitter_ms), number)| {
                 // Restores and compactions keep pace with the store's revision, so that they fall on both sides of it.
                 let command = match command {
-                    Command::Bump { revision } => {
-                        Command::Bump { revision: Revision::new(number + revision.get()) }
+                    Command::Bump { revision, ages_keys } => {
+                        Command::Bump { ages_keys, revision: Revision::new(number + revision.get()) }
                     }
                     Command::Compact { revision, purge } if number % 2 == 0 => Command::Compact {
                         purge,

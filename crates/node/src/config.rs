@@ -38,6 +38,8 @@ pub struct NodeConfig {
     pub client_urls: Vec<String>,
     /// Whether the cluster was restored from a backup.
     pub is_restored: bool,
+    /// Whether the keys of that backup keep the TTLs that they had left, however old it is.
+    pub keeps_restored_ttls: bool,
     /// Member names and peer URLs from this node's flags. These URLs are dialed as a fallback, in case the replicated
     /// configuration has a wrong URL for a member.
     pub listed_peers: Vec<(String, String)>,
@@ -80,6 +82,7 @@ impl NodeConfig {
             name: name.to_owned(),
             client_urls: Vec::new(),
             is_restored: false,
+            keeps_restored_ttls: false,
             listed_peers: Vec::new(),
             peers_are_authenticated: true,
             has_peer_tls: true,

@@ -511,7 +511,7 @@ async fn a_watch_from_before_a_restore_is_sent_to_the_revision_of_the_restore() 
     let fixture = Fixture::with_auth().await;
     let old = fixture.fill(1).await;
     let revision = Revision::new(1 << 40);
-    let bump = ClientRequest::Write(Command::Bump { revision });
+    let bump = ClientRequest::Write(Command::Bump { revision, ages_keys: false });
     fixture.handle.request(bump, RequestOptions::default()).await.unwrap();
     let update = fixture.watch_from(old).await.try_next().await;
     assert!(

@@ -67,7 +67,8 @@ Examples:
 Restore the same file for every node of the new cluster, with the same --initial-cluster and
 --initial-cluster-token, then start them with `lograft serve` and these flags. This creates a new
 cluster: nodes of the old cluster, and nodes that did not restore the file, cannot join it. Keys keep their
-values and revisions. The flags have the same meaning as for `serve`.
+values and revisions. Those whose TTL has ended since the backup are deleted before the first read.
+The flags have the same meaning as for `serve`.
 
 With --if-new, the command can run before every start of a node. The cluster exists if
 --initial-cluster-state is existing, or if a member in --initial-cluster responds that it does. If `serve`
@@ -79,6 +80,9 @@ pub struct RestoreArgs {
     /// Do nothing if the data directory has data, or if the cluster exists; give all the flags of `serve`
     #[arg(long)]
     pub if_new: bool,
+    /// Give each key with a TTL the time that it had left in the backup, however old the backup is
+    #[arg(long)]
+    pub keep_ttls: bool,
     #[command(flatten)]
     pub point: crate::cli::operate::continuous_backup::PointArgs,
     #[command(flatten)]

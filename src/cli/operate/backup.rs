@@ -255,6 +255,7 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<(), Failure> {
     let layers = serve::layers(&args.settings.flags)?;
     let mut config = ServerConfig::for_restore(&layers)?;
     config.restores_tentatively = args.if_new;
+    config.restore_keeps_ttls = args.keep_ttls;
     check_symlinks(&config.data_dir)?;
     if args.if_new {
         if let Some(reason) = why_not_new(&ServerConfig::from_layers(&layers)?)? {

@@ -598,6 +598,7 @@ impl<'t> World<'t> {
             name: self.machines[at].name.clone(),
             client_urls: self.machines[at].handshake_info().client_urls,
             is_restored: false,
+            keeps_restored_ttls: false,
             // The operator configures each node with the current addresses of all machines.
             listed_peers: self
                 .machines

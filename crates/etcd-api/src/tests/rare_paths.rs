@@ -98,7 +98,7 @@ async fn a_write_that_is_in_flight_while_auth_is_enabled_is_authorized_again() {
 #[tokio::test]
 async fn no_period_ends_at_a_revision_that_a_restore_has_skipped() {
     let api = Client::new().with_users().await;
-    api.apply(Command::Bump { revision: Revision::new(100) }).await;
+    api.apply(Command::Bump { revision: Revision::new(100), ages_keys: false }).await;
     for method in ["Changes", "Diff", "Undo"] {
         let request = |to| format!("History/{method} key:'b' from_revision:2 to_revision:{to}");
         api.expect_error(&request(50), "revision 50 was skipped by a restore").await;

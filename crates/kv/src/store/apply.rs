@@ -124,6 +124,8 @@ impl Store {
     pub fn apply_decoded(&mut self, entry: DecodedEntry<'_>) -> Outcome {
         let DecodedEntry { index, payload, command } = entry;
         self.advance(index);
+        let previous_ms = self.time_ms();
+        self.pause_ms = if previous_ms > 0 { payload.time_ms.saturating_sub(previous_ms) } else { 0 };
         if payload.time_ms > 0 {
             self.history.set_time(payload.time_ms);
         }
@@ -249,10 +251,13 @@ impl Store {
                 self.history.settings.limit_bytes = limit_bytes;
                 Effect::Noted
             }
-            Command::Bump { revision } => {
+            Command::Bump { revision, ages_keys } => {
                 self.revision = self.revision.max(revision);
                 self.history.skip_to(self.revision);
                 self.history.settings.restored = self.revision;
+                if ages_keys {
+                    self.age_key_ttls(self.pause_ms);
+                }
                 Effect::Noted
             }
             Command::Grant { lease, ttl_ms, label } => {
@@ -636,7 +641,7 @@ impl Store {
         }
     }
 
-    fn revoke(&mut self, lease: LeaseId, granted: Option<LogIndex>, next: Revision) -> Effect {
+    pub(super) fn revoke(&mut self, lease: LeaseId, granted: Option<LogIndex>, next: Revision) -> Effect {
         let is_meant = |found: &Lease| granted.is_none_or(|granted| found.granted == granted);
         if !self.lease(lease).is_some_and(is_meant) {
             return Effect::Refused(Refusal::NoLease(lease));

@@ -246,7 +246,7 @@ impl Model {
                 Effect::Noted
             }
             Command::Publish(_) => Effect::Noted,
-            Command::Bump { revision } => {
+            Command::Bump { revision, .. } => {
                 self.changes = self.changes.max(revision.get().saturating_sub(1));
                 self.past.restored = self.revision();
                 Effect::Noted

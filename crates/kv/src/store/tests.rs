@@ -348,7 +348,7 @@ fn revisions_skipped_by_a_restore_match_no_condition_and_no_watch() {
         Command::Set { key, value, if_mod_revision }
     };
     store.apply_command(LogIndex::new(1), &set(None));
-    store.apply_command(LogIndex::new(2), &Command::Bump { revision: Revision::new(1000) });
+    store.apply_command(LogIndex::new(2), &Command::Bump { revision: Revision::new(1000), ages_keys: false });
     assert_eq!(
         (store.revision(), store.history_status().restored),
         (Revision::new(1000), Revision::new(1000))
@@ -360,6 +360,6 @@ fn revisions_skipped_by_a_restore_match_no_condition_and_no_watch() {
     );
     let outcome = store.apply_command(LogIndex::new(3), &set(Some(Revision::new(3))));
     assert_eq!(outcome.effect, Effect::ConditionFailed { found: Revision::new(2) });
-    store.apply_command(LogIndex::new(4), &Command::Bump { revision: Revision::new(7) });
+    store.apply_command(LogIndex::new(4), &Command::Bump { revision: Revision::new(7), ages_keys: false });
     assert_eq!(store.revision(), Revision::new(1000), "the revision never decreases");
 }

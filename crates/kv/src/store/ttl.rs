@@ -91,6 +91,27 @@ impl Store {
         self.leases.scheduled_after(position.max((1, LeaseId::NONE)))
     }
 
+    /// Returns what the log shows to be left of a [TTL lease](Lease::is_key_ttl), at about [`Self::time_ms`].
+    pub fn key_ttl_left_ms(&self, lease: &Lease) -> u64 {
+        lease
+            .key_deadline_ms()
+            .map_or(lease.ttl_ms, |deadline_ms| deadline_ms.saturating_sub(self.lease_clock_ms()))
+    }
+
+    /// Shortens the TTL of every key by `elapsed_ms`, and expires those that have no time left in one revision.
+    pub(super) fn age_key_ttls(&mut self, elapsed_ms: u64) {
+        let next = self.revision.next();
+        let measured_at_ms = self.lease_clock_ms().max(1);
+        let leases = self.leases.clone();
+        for (id, lease) in leases.after(LeaseId::NONE).filter(|(_, lease)| lease.is_key_ttl) {
+            match self.key_ttl_left_ms(lease).saturating_sub(elapsed_ms) {
+                0 => drop(self.revoke(id, Some(lease.granted), next)),
+                left_ms => self.leases.put(id, Lease { left_ms, measured_at_ms, ..lease.clone() }),
+            }
+        }
+        self.touched_keys += leases.len();
+    }
+
     /// Whether keys with a TTL count towards the quotas of leases.
     pub(super) fn counts_ttls_as_leases(&self) -> bool {
         !self.is_enabled(Feature::TtlOutsideLeaseQuota)

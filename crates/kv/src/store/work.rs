@@ -153,6 +153,7 @@ impl Store {
                     self.history.all_after(Revision::new(0)).take(max_changes.min(MAX_COUNTED_REVISIONS));
                 change_work * changesets.map(|(_, changeset)| changeset.records().len()).sum::<usize>()
             }
+            Command::Bump { ages_keys, .. } => usize::from(*ages_keys) * change_work * self.leases.len(),
             Command::Access(_) => self.auth_change_work(),
             Command::Revoke { lease, .. } => change_work * self.leases.count_keys(*lease),
             Command::Txn(txn) => self.txn_work(txn, max_work, change_work),
@@ -162,7 +163,6 @@ impl Store {
             Command::Noop
             | Command::Set { .. }
             | Command::Delete { .. }
-            | Command::Bump { .. }
             | Command::Publish(_)
             | Command::Grant { .. }
             | Command::Checkpoint(_) => 0,

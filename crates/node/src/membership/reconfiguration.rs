@@ -17,9 +17,10 @@ use std::collections::BTreeSet;
 
 use lograft_kv::Command;
 use lograft_raft::ChangeRefusal;
+use lograft_types::level::Feature;
 use lograft_types::{
-    ConfiguredMember, DEFAULT_PRIORITY, LogIndex, MAX_MEMBERS, MemberChange, Membership, NodeId, Revision,
-    Term, is_downgrade, mark,
+    ConfiguredMember, DEFAULT_PRIORITY, EntryId, LogIndex, MAX_MEMBERS, MemberChange, Membership, NodeId,
+    Revision, is_downgrade, mark,
 };
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
@@ -70,7 +71,7 @@ pub(crate) struct Reconfiguration {
     /// wall clock is too implausible to be used for that.
     rng: Xoshiro256PlusPlus,
     /// The last term in which this node proposed the command that raises the revision after a restore from a backup.
-    raised_in: Option<Term>,
+    raised_by: Option<EntryId>,
     /// When the role, the term or the leader last changed.
     role_since_ms: u64,
     pub(crate) probes: DiskProbes,
@@ -80,7 +81,7 @@ impl Reconfiguration {
     pub(crate) fn new(seed: u64) -> Self {
         Self {
             rng: Xoshiro256PlusPlus::seed_from_u64(seed),
-            raised_in: None,
+            raised_by: None,
             role_since_ms: 0,
             probes: DiskProbes::default(),
         }
@@ -126,19 +127,31 @@ impl Reconfiguration {
             // If the wall clock is implausible, raise the revision by a random amount instead, so that two restores of
             // the same backup still start at different revisions.
             let random_revision = revision.get() + REVISION_GAP + self.rng.next_u64() % REVISION_GAP;
-            Command::Bump { revision: Revision::new(if is_plausible { by_clock } else { random_revision }) }
+            let revision = Revision::new(if is_plausible { by_clock } else { random_revision });
+            // A member whose level is unknown will be refused unless it supports that of the others.
+            let mut levels = view.latest().members.iter().map(|member| view.level_of(member));
+            let is_supported =
+                levels.all(|level| level == 0 || Feature::RestoreAgesKeys.is_enabled_at(level));
+            Command::Bump { revision, ages_keys: is_supported && !view.config.keeps_restored_ttls }
         })
     }
 
-    /// Records that the command from [`Self::revision_bump`] was proposed in `term`.
-    pub(crate) const fn revision_raised(&mut self, term: Term) {
-        self.raised_in = Some(term);
+    /// Records that the command from [`Self::revision_bump`] was proposed as this entry.
+    pub(crate) const fn revision_raised(&mut self, entry: EntryId) {
+        self.raised_by = Some(entry);
+    }
+
+    /// On a leader: whether the command from [`Self::revision_bump`] has yet to be applied. Until then, the store may
+    /// have keys that expired long ago.
+    pub(crate) fn is_restoring(&self, view: ClusterView<'_>, applied: LogIndex) -> bool {
+        self.must_raise_revision(view)
+            || self.raised_by.is_some_and(|entry| entry.term == view.raft.term() && applied < entry.index)
     }
 
     fn must_raise_revision(&self, view: ClusterView<'_>) -> bool {
         view.config.is_restored
             && view.latest().index == LogIndex::ZERO
-            && self.raised_in != Some(view.raft.term())
+            && self.raised_by.is_none_or(|entry| entry.term != view.raft.term())
     }
 
     /// Validates the requested membership changes, and decides on the next step.

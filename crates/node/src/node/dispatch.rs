@@ -184,8 +184,10 @@ impl Node {
             if self.raft.takes_proposals() && self.raise_revision(effects) {
                 self.propose_parked(effects);
             }
-            self.protect_leases();
-            self.confirm_parked(effects);
+            if !self.is_restoring() {
+                self.protect_leases();
+                self.confirm_parked(effects);
+            }
         } else {
             for waiter in self.forwarding.stranded(&self.pending) {
                 self.fail(waiter, self.not_leader(), effects);

@@ -37,7 +37,8 @@ impl Node {
     }
 
     pub(super) fn runs_lease_timers(&mut self) -> bool {
-        self.lease_clock.follow_role(&self.raft, &self.applier, &self.config)
+        let is_restoring = self.raft.is_leader() && self.is_restoring();
+        !is_restoring && self.lease_clock.follow_role(&self.raft, &self.applier, &self.config)
     }
 
     /// Before a leadership handover: writes the lease clock (the time base of lease deadlines) and the lease deadlines

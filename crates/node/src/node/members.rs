@@ -48,9 +48,14 @@ impl Node {
         };
         let is_proposed = self.propose_own([bump], effects) == 1;
         if is_proposed {
-            self.reconfiguration.revision_raised(self.raft.term());
+            self.reconfiguration.revision_raised(self.raft.last());
         }
         is_proposed
+    }
+
+    /// Whether this leader must neither confirm reads nor run lease timers yet.
+    pub(super) fn is_restoring(&self) -> bool {
+        self.reconfiguration.is_restoring(view!(self), self.applied())
     }
 
     /// Called every tick: promotes the learners that have caught up.

@@ -217,13 +217,16 @@ fn shared_budget(config: &ServerConfig) -> Budget {
 }
 
 fn restored_meta(config: &ServerConfig, backup: SnapshotId) -> Result<Meta, ConfigError> {
-    let restored = config.restored(backup, rand::random())?;
+    // Members that disagree about the TTLs get different cluster ids, or else an election would decide.
+    let crc32c = if config.restore_keeps_ttls { !backup.crc32c } else { backup.crc32c };
+    let restored = config.restored(SnapshotId { crc32c, ..backup }, rand::random())?;
     Ok(Meta {
         cluster_id: restored.identity.cluster,
         node_id: restored.identity.node,
         state: DirectoryState::Restored(FirstState::Backup(backup)),
         members: restored.members,
         cluster_token: Some(config.cluster_token().to_owned()),
+        keeps_ttls: config.restore_keeps_ttls,
         tentative_since_s: config.restores_tentatively.then(now_s),
         ..new_meta(&config.name)
     })

@@ -408,6 +408,7 @@ fn node_config(config: &ServerConfig, meta: &Meta) -> NodeConfig {
         name: meta.name.clone(),
         client_urls: config.published_client_urls(),
         is_restored: matches!(meta.state.first(), FirstState::Backup(_)),
+        keeps_restored_ttls: meta.keeps_ttls,
         listed_peers: address::listed_peers(config, meta),
         peers_are_authenticated: config.listen_peer_urls.iter().all(HttpUrl::is_tls)
             && config.peer_tls.as_ref().is_some_and(lograft_config::PortTls::requires_certificate),

@@ -59,6 +59,9 @@ pub struct Meta {
     /// Unix seconds. A node that then bootstraps alone keeps the time of its bootstrap here.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tentative_since_s: Option<u64>,
+    /// Set by `restore --keep-ttls`.
+    #[serde(default, skip_serializing_if = "lograft_types::is_default")]
+    pub keeps_ttls: bool,
     /// The secret with which the members authenticate each other; `None` until the node has served.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peer_secret: Option<PeerSecret>,
@@ -104,6 +107,7 @@ impl Meta {
             cluster_token: None,
             former_node_id: None,
             tentative_since_s: None,
+            keeps_ttls: false,
             peer_secret: None,
             auth_required_at: LogIndex::ZERO,
         }

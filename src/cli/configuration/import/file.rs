@@ -308,10 +308,7 @@ impl Contents {
             let deadline_ms = match store.lease(stored.lease()) {
                 None => None,
                 Some(lease) if lease.is_key_ttl => {
-                    let left_ms = lease.key_deadline_ms().map_or(lease.ttl_ms, |deadline_ms| {
-                        deadline_ms.saturating_sub(store.lease_clock_ms())
-                    });
-                    Some(store.time_ms().saturating_add(left_ms))
+                    Some(store.time_ms().saturating_add(store.key_ttl_left_ms(lease)))
                 }
                 Some(_) => {
                     self.omitted.insert(key, Omission::Granted);

@@ -36,6 +36,8 @@ pub(super) enum Keyless {
     },
     Bump {
         revision: Revision,
+        #[serde(default, skip_serializing_if = "lograft_types::is_default")]
+        ages_keys: bool,
     },
     Grant {
         lease: LeaseId,
@@ -80,7 +82,7 @@ impl Keyless {
             Command::Compact { revision, purge } => Self::Compact { revision, purge, user: user() },
             Command::LimitHistory { limit_bytes } => Self::History { limit_bytes, user: user() },
             Command::EvictHistory { through } => Self::Evict { revision: through },
-            Command::Bump { revision } => Self::Bump { revision },
+            Command::Bump { revision, ages_keys } => Self::Bump { revision, ages_keys },
             Command::Grant { lease, ttl_ms, ref label } => {
                 Self::Grant { lease, ttl_ms, label: label.clone(), user: user() }
             }
@@ -100,7 +102,7 @@ impl Keyless {
             Self::Compact { revision, purge, user } => with_user(Command::Compact { revision, purge }, user),
             Self::History { limit_bytes, user } => with_user(Command::LimitHistory { limit_bytes }, user),
             Self::Evict { revision } => Ok(Command::EvictHistory { through: revision }),
-            Self::Bump { revision } => Ok(Command::Bump { revision }),
+            Self::Bump { revision, ages_keys } => Ok(Command::Bump { revision, ages_keys }),
             Self::Grant { lease: LeaseId::NONE, .. } => Err(malformed("lease id must not be 0")),
             Self::Grant { lease, ttl_ms, label, user } => {
                 with_user(Command::Grant { lease, ttl_ms, label }, user)

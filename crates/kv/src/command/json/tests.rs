@@ -42,7 +42,10 @@ fn a_command_encodes_as_one_object_with_a_fixed_field_order() {
             r#"{"command":"COMPACT","revision":7,"purge":true}"#,
         ),
         (Command::LimitHistory { limit_bytes: 900 }, r#"{"command":"HISTORY","limit_bytes":900}"#),
-        (Command::Bump { revision: Revision::new(70) }, r#"{"command":"BUMP","revision":70}"#),
+        (
+            Command::Bump { revision: Revision::new(70), ages_keys: false },
+            r#"{"command":"BUMP","revision":70}"#,
+        ),
         (
             delete(b"a", Some(u64::MAX)),
             r#"{"command":"DELETE","key":"a","if_mod_revision":18446744073709551615}"#,

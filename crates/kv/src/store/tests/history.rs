@@ -18,7 +18,7 @@ fn compact(revision: u64) -> Command {
 }
 
 fn restore(revision: u64) -> Command {
-    Command::Bump { revision: at(revision) }
+    Command::Bump { revision: at(revision), ages_keys: false }
 }
 
 /// Returns a key's value at a revision.

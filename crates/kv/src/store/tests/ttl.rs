@@ -176,3 +176,25 @@ fn below_its_feature_level_a_quota_counts_the_ttls_that_its_role_gains() {
         ],
     );
 }
+
+#[test]
+fn a_restore_counts_its_delay_against_keys_but_not_against_granted_leases() {
+    for (ages_keys, delay_ms, left_ms) in
+        [(true, 400, Some(600)), (true, 1001, None), (false, 9000, Some(1000))]
+    {
+        let (mut store, lease) = with_ttl();
+        let held = LeaseId::new(7);
+        apply(&mut store, &grant(held));
+        let mut apply_at = |time_ms, command: Command| {
+            store.apply(store.applied().next(), &crate::with_time(&command.encode(), time_ms)).unwrap();
+        };
+        apply_at(1_000_000, txn([put("held", Attachment::To(held))]));
+        apply_at(1_000_000 + delay_ms, Command::Bump { revision: Revision::new(100), ages_keys });
+
+        // A clock of 0 is recorded as 1 ms.
+        assert_eq!(store.lease(lease).map(|lease| store.key_ttl_left_ms(lease) / 10 * 10), left_ms);
+        assert_eq!((store.get(b"a").is_some(), store.get(b"held").is_some()), (left_ms.is_some(), true));
+        assert_eq!(store.revision().get(), 100 + u64::from(left_ms.is_none()));
+        assert_eq!(store.state_hash(), store.recompute_hash());
+    }
+}
