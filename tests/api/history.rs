@@ -396,3 +396,32 @@ async fn a_user_who_may_write_all_keys_may_compact_but_not_set_the_limit() {
         operator.write("History/Compact", "revision:3").await;
     }
 }
+
+#[tokio::test]
+async fn large_page_has_one_meaning_in_every_method() {
+    let cluster = Cluster::start(1, |_| {}).await;
+    let node = &cluster.nodes[0];
+    for id in 1..=1001 {
+        let grant = format!("id:{id} ttl_ms:3600000 lock:'k{id}' lock_value:'v'");
+        node.expect::<()>(&call("Lease/Grant", &grant)).await;
+    }
+    let cases = [
+        ("Kv/List", "", "kvs"),
+        ("Kv/List", "revision:1002", "kvs"),
+        ("History/Changes", "from_revision:1", "changes"),
+        ("History/Diff", "from_revision:1", "diffs"),
+        ("Lease/List", "", "leases"),
+    ];
+    for method in crate::api::call::methods() {
+        let is_tested = cases.iter().any(|(name, ..)| call(name, "").method == method);
+        assert_eq!(method.input().get_field_by_name("large_page").is_some(), is_tested, "{}", method.name());
+    }
+    for (method, request, field) in cases {
+        for (size, expected) in [("", 1000), ("large_page:true", 1001), ("large_page:true limit:5", 5)] {
+            let call = call(method, &format!("{request} {size}"));
+            let page = node.send(Protocol::Grpc, &call).await.expect("a page");
+            let items = page.get_field_by_name(field).and_then(|items| items.as_list().map(<[_]>::len));
+            assert_eq!(items, Some(expected), "{call}");
+        }
+    }
+}

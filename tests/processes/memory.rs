@@ -139,6 +139,33 @@ async fn unread_responses_take_little_memory() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
+async fn large_pages_shrink_to_ordinary_ones_before_they_exceed_the_memory_limit() {
+    let mut cluster = Cluster::new(1);
+    cluster.nodes[0].add_flags(&[("memory-limit", "128MiB")]);
+    let cluster = cluster.started().await;
+    let node = &cluster.nodes[0];
+    let client = lograft::client::Client::from(cluster.lograft());
+    let mut revision = 0;
+    for batch in 0..200 {
+        let txn = (0..100).fold(client.txn(), |txn, key| txn.set(format!("{batch}/{key}"), "v"));
+        revision = txn.await.expect("a write").revision();
+    }
+
+    let mut requests = JoinSet::new();
+    for number in 0..160 {
+        let mut kv = node.kv().await.expect("a connection");
+        let list =
+            v1::ListRequest { large_page: true, revision: revision * (number % 2), ..Default::default() };
+        requests.spawn(async move { kv.list(list).await.map(|page| page.into_inner().kvs.len()) });
+    }
+    let (peak, pages) = watch(node, requests).await;
+    assert!(peak < 128 << 20, "{} MiB", peak >> 20);
+    let sizes: Vec<_> = pages.into_iter().flatten().collect();
+    assert!(sizes.iter().all(|keys| *keys >= 1000) && sizes.iter().any(|keys| *keys > 1000), "{sizes:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 async fn unread_watches_take_little_memory_and_block_no_other_client() {
     let cluster = Cluster::start(1).await;
     let node = &cluster.nodes[0];

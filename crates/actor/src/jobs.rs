@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::change_feed::ChangeFeed;
+use crate::pace::WriteActivity;
 use crate::snapshot_files::SnapshotFiles;
 
 /// The capacity of the queue of results. It is small, because few jobs run at a time.
@@ -61,8 +62,9 @@ impl Jobs {
             let metrics = Arc::clone(&self.metrics);
             let shortage = self.memory_shortage.clone();
             let written =
-                self.files
-                    .write(order, Some(Arc::clone(&self.feed)), self.is_wanted(), move || *shortage.borrow());
+                self.files.write(order, Some(WriteActivity::new(&self.feed)), self.is_wanted(), move || {
+                    *shortage.borrow()
+                });
             let running = self.running.subscribe();
             spawn(async move {
                 let event = written.await;

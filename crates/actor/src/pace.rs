@@ -21,9 +21,24 @@ pub struct Pace {
     writes: Option<Writes>,
 }
 
+/// Shows whether a node applies writes, and nothing about them.
+#[derive(Clone, Debug)]
+pub struct WriteActivity(Arc<ChangeFeed>);
+
+impl WriteActivity {
+    /// Follows the revision of `feed`.
+    pub fn new(feed: &Arc<ChangeFeed>) -> Self {
+        Self(Arc::clone(feed))
+    }
+
+    fn revision(&self) -> Revision {
+        self.0.present().revision
+    }
+}
+
 #[derive(Debug)]
 struct Writes {
-    feed: Arc<ChangeFeed>,
+    activity: WriteActivity,
     revision: Revision,
     /// When the revision was last seen to change.
     changed: Option<Instant>,
@@ -31,7 +46,7 @@ struct Writes {
 
 impl Writes {
     fn are_recent(&mut self) -> bool {
-        let revision = self.feed.present().revision;
+        let revision = self.activity.revision();
         if revision != self.revision {
             self.revision = revision;
             self.changed = Some(Instant::now());
@@ -46,11 +61,15 @@ impl Pace {
         Self { begun: Instant::now(), done_bytes: 0, bytes_per_second: bytes_per_second.max(1), writes: None }
     }
 
-    /// With a `feed`, applies the limit only while that shows writes.
+    /// With `activity`, applies the limit only while that shows writes.
     #[must_use]
-    pub fn beside_writes(self, feed: Option<Arc<ChangeFeed>>) -> Self {
+    pub fn beside_writes(self, activity: Option<WriteActivity>) -> Self {
         Self {
-            writes: feed.map(|feed| Writes { revision: feed.present().revision, feed, changed: None }),
+            writes: activity.map(|activity| Writes {
+                revision: activity.revision(),
+                activity,
+                changed: None,
+            }),
             ..self
         }
     }
@@ -79,7 +98,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn work_beside_writes_is_throttled_only_shortly_after_one() {
         let feed = Arc::new(ChangeFeed::new(header(Revision::EMPTY_STORE), 1));
-        let mut pace = Pace::new(1000).beside_writes(Some(Arc::clone(&feed)));
+        let mut pace = Pace::new(1000).beside_writes(Some(WriteActivity::new(&feed)));
         assert_eq!(pace.pause_after(1 << 30), Duration::ZERO);
 
         feed.publish(header(Revision::new(7)), None, None);

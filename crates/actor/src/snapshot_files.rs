@@ -25,8 +25,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use crate::change_feed::ChangeFeed;
-use crate::pace::Pace;
+use crate::pace::{Pace, WriteActivity};
 
 /// A new snapshot is read back for verification at this multiple of the write rate limit. Reads may be faster than
 /// writes because they do not delay log flushes.
@@ -126,11 +125,11 @@ impl SnapshotFiles {
     }
 
     /// Writes a snapshot on a dedicated thread, which starts immediately, and gives up unless `is_wanted`. It ignores
-    /// its rate limit while `is_urgent`, or while the `feed` shows no writes. Returns the event for the node.
+    /// its rate limit while `is_urgent`, or while there are no `writes`. Returns the event for the node.
     pub fn write<W: Fn() -> bool + Send + 'static, U: Fn() -> bool + Send + 'static>(
         &self,
         order: SnapshotOrder,
-        feed: Option<Arc<ChangeFeed>>,
+        writes: Option<WriteActivity>,
         is_wanted: W,
         is_urgent: U,
     ) -> impl Future<Output = Event> + use<W, U> {
@@ -138,7 +137,7 @@ impl SnapshotFiles {
         let (done, written) = oneshot::channel();
         // Ignore a send error: the actor may have stopped.
         threads::spawn_in_background("lograft-snapshot", move || {
-            drop(done.send(write(&dir, order, feed, is_wanted, is_urgent)))
+            drop(done.send(write(&dir, order, writes, is_wanted, is_urgent)))
         });
         async {
             match written.await {
@@ -258,13 +257,13 @@ fn load_store(
 fn write(
     dir: &Path,
     order: SnapshotOrder,
-    feed: Option<Arc<ChangeFeed>>,
+    writes: Option<WriteActivity>,
     is_wanted: impl Fn() -> bool,
     is_urgent: impl Fn() -> bool,
 ) -> Result<SnapshotInfo, SnapshotError> {
     let SnapshotOrder { header, lines, bytes_per_second } = order;
     let writer = lograft_node::snapshot_writer(HostOs, dir, header, lograft_node::snapshot_lines(lines));
-    let mut pace = Pace::new(bytes_per_second).beside_writes(feed);
+    let mut pace = Pace::new(bytes_per_second).beside_writes(writes);
     let file = drive(writer, |writer, bytes| {
         if !is_wanted() {
             let source = io::Error::from(io::ErrorKind::Interrupted);

@@ -36,7 +36,7 @@ pub use command::annotation::{Annotation, Check};
 pub use command::effect::{Effect, KeyValue, OpEffect, Outcome, Page, Refusal, TxnEffect, VersionedValue};
 pub use command::json::raw::entry_as_json;
 pub use command::json::time::{MAX_TIME_BYTES, time_of, with_time};
-pub use command::selection::{KeyRange, Revisions, Selection, Sort};
+pub use command::selection::{KeyRange, Revisions, Selection, Sort, containing, joined};
 pub use command::txn::{
     ChangedTwice, Compare, CompareTarget, LARGE_PAIR_BYTES, MAX_LARGE_RETURNED_BYTES, MAX_RETURNED_BYTES,
     MAX_TOUCHED_KEYS, Op, Operand, Ordering, Txn,

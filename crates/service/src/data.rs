@@ -4,5 +4,6 @@ pub(crate) mod apply;
 pub(crate) mod browse;
 pub(crate) mod history;
 pub(crate) mod keys;
+pub(crate) mod page;
 pub(crate) mod range;
 pub(crate) mod undo;

@@ -2,13 +2,15 @@
 //!
 //! The handle, which would answer any request, stays private. Keys can be read only through [`read`].
 
-pub(crate) mod read;
+mod read;
+pub(crate) mod view;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use lograft_actor::change_feed::{ChangeFeed, LeaderState};
+use lograft_actor::pace::WriteActivity;
 use lograft_actor::{NodeHandle, RequestOptions};
 use lograft_admission::node_state::AdmissionState;
 use lograft_kv::{Access, Command, CompareTarget, RequestMark};
@@ -82,8 +84,12 @@ impl NodeClient {
     }
 
     /// The state that the actor has last published. A subscription needs the `Arc`, and so cannot be made from this.
-    pub(crate) fn feed(&self) -> &Arc<ChangeFeed> {
+    pub(crate) fn feed(&self) -> &ChangeFeed {
         self.handle.feed()
+    }
+
+    pub(crate) fn write_activity(&self) -> WriteActivity {
+        WriteActivity::new(self.handle.feed())
     }
 
     pub(crate) fn is_leaving(&self) -> bool {

@@ -10,7 +10,6 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use lograft_admission::tenants::{Pool, PoolPermit, Tenant};
-use lograft_kv::{KeyRange, Store, Usage};
 use lograft_os::host::is_simulated;
 use lograft_runtime::shared_runtime::SharedRuntime;
 use lograft_runtime::tasks::{Job, JobOutput, done, job};
@@ -107,18 +106,6 @@ fn search_job(context: &RequestContext, job: Job) -> BoxFuture<'_, Result<JobOut
 /// Whether work of this cost runs on another thread. Always false in simulation, which has no extra threads.
 pub(crate) fn is_large(cost_bytes: usize) -> bool {
     cost_bytes > LARGE_BYTES && !is_simulated()
-}
-
-/// The cost of visiting all keys of a range, as an equivalent number of bytes to process.
-pub(crate) fn scan_cost_bytes(store: &Store, range: &KeyRange) -> usize {
-    let Usage { keys, bytes } = store.usage(range);
-    usize::try_from(KEY_BYTES as u64 * keys + bytes).unwrap_or(usize::MAX)
-}
-
-/// The cost of visiting all keys and tombstones of a range, as a read of a past revision or a diff may.
-pub(crate) fn past_cost_bytes(store: &Store, range: &KeyRange) -> usize {
-    let tombstones = usize::try_from(store.tombstones_in(range)).unwrap_or(usize::MAX);
-    scan_cost_bytes(store, range).saturating_add(tombstones.saturating_mul(KEY_BYTES))
 }
 
 /// A permit to run one offloaded job. A caller can acquire it first, to avoid holding the job's input while it waits.

@@ -20,9 +20,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use lograft_kv::{
-    Command, Effect, KeyRange, Op, Privilege, Refusal, Rehearsal, RequestMark, Schema, Schemas, Txn,
-};
+use lograft_kv::{Command, Effect, KeyRange, Op, Refusal, Rehearsal, RequestMark, Schema, Schemas, Txn};
 use lograft_node::config::limits::MAX_LIST_BYTES;
 use lograft_node::{Consistency, Limits};
 use lograft_os::sync::lock;
@@ -31,7 +29,7 @@ use lograft_types::{MAX_SCHEMA_BYTES, Reason, quote};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::access::authorizer::Permission;
-use crate::node_client::read::View;
+use crate::node_client::view::View;
 use crate::offload::search;
 use crate::{Error, Listed, Reply, RequestContext, Service, validate};
 use documents::Validators;
@@ -113,13 +111,11 @@ impl Service {
         let view = self.view(context, Permission::Authenticated, Consistency::Linearizable).await?;
         let range = KeyRange::prefix(&prefix);
         let is_listed = |schema: &&Arc<Schema>| {
-            *schema.prefix > *start_after
-                && schema.ranges().any(|own| !own.and(&range).is_empty())
-                && view.may_read(schema.prefix.as_bytes())
+            *schema.prefix > *start_after && schema.ranges().any(|own| !own.and(&range).is_empty())
         };
         let mut page = Listed { items: Vec::new(), more: false };
         let mut size_bytes = 0;
-        for schema in view.store.schemas().iter().filter(is_listed) {
+        for schema in view.readable_schemas().filter(is_listed) {
             page.more = size_bytes + schema.size_bytes() > MAX_LIST_BYTES && !page.items.is_empty();
             if page.more {
                 break;
@@ -144,14 +140,14 @@ impl Service {
             }
         });
         let view = self.scan(context, Permission::Txn(&reads), Consistency::Linearizable).await?;
-        if !view.store.is_enabled(Feature::Annotations) {
+        if !view.keys.is_enabled(Feature::Annotations) {
             return Err((&Refusal::UpgradeRequired).into());
         }
-        let written = view.store.schemas().written_by(&command);
+        let written = view.schemas(ForValidation(())).written_by(&command);
         let prefixes = written.iter().map(|schema| schema.prefix.as_bytes());
         for prefix in prefixes.chain(command.schema().into_iter().flat_map(Schema::prefixes)) {
             let range = KeyRange::prefix(&Bytes::copy_from_slice(prefix));
-            self.0.authorizer.authorize_in(context, view.store.enabled_access(), Permission::Read(&range))?;
+            self.0.authorizer.authorize_in(context, view.keys.enabled_access(), Permission::Read(&range))?;
         }
         let header = view.header;
         let effect = self.validate(context, view, command, &mut Validators::default()).await?.effect;
@@ -191,9 +187,9 @@ impl Service {
             let view = self.try_view(context, Permission::Authenticated, Consistency::Linearizable).await;
             let view = view.map_err(|error| Failure::Other(error.not_applied()))?;
             let view = view.map_err(|denial| Failure::Other(Error::from(denial).not_applied()))?;
-            lock(&checks.known).clone_from(view.store.schemas());
+            lock(&checks.known).clone_from(view.schemas(ForValidation(())));
 
-            let outdated_checks = std::mem::replace(&mut turn.outdated_checks, view.store.outdated_checks());
+            let outdated_checks = std::mem::replace(&mut turn.outdated_checks, view.outdated_checks());
             if !std::mem::replace(&mut has_waited, true) && outdated_checks < turn.outdated_checks {
                 drop(view);
                 let pause = (turn.last_attempt * COURTESY).min(context.request_timeout / 10);
@@ -203,7 +199,7 @@ impl Service {
 
             let mark =
                 RequestMark::for_command(command.split_user().0.map_or("", |user| user.user()), &command);
-            let may_be_retry = mark.is_some_and(|mark| view.store.may_have_applied(&mark));
+            let may_be_retry = mark.is_some_and(|mark| view.may_have_applied(&mark));
             let invalid = if may_be_retry { Failure::UnlessApplied } else { Failure::Other };
             let rehearsal = self.validate(context, view, command.clone(), &mut turn.validators).await;
             let Verdict { effect, check } = rehearsal.map_err(invalid)?;
@@ -232,7 +228,7 @@ impl Service {
         let max_bytes = self.limits().max_request_bytes;
         let mut moved = std::mem::take(validators);
         let work = move || {
-            let Rehearsal { store, effect, check } = view.store.rehearse(view.user.as_deref(), &command);
+            let Rehearsal { store, effect, check } = view.rehearse(ForValidation(()), &command);
             let is_refused = matches!(effect, Effect::Refused(_));
             let result = if is_refused { Ok(()) } else { moved.check(&view, &store, &command, max_bytes) };
             (result.map(|()| Verdict { effect, check }), moved)
@@ -256,11 +252,5 @@ enum Failure {
     Other(Error),
 }
 
-impl View {
-    /// Whether the caller may read all keys with a prefix.
-    fn may_read(&self, prefix: &[u8]) -> bool {
-        let range = KeyRange::prefix(&Bytes::copy_from_slice(prefix));
-        let auth = self.store.enabled_access().zip(self.user.as_deref());
-        auth.is_none_or(|(access, user)| access.has(user, &Privilege::Read(range)))
-    }
-}
+/// Only this module can create one, and with it look at keys that the caller may not read.
+pub(crate) struct ForValidation(());

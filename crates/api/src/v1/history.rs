@@ -5,7 +5,7 @@ use futures_util::stream::{BoxStream, StreamExt, TryStreamExt};
 use lograft_kv::{KeyDiff, KeyRange, Metadata, PastChange, Usage, Version};
 use lograft_proto::v1;
 use lograft_service::{
-    Changes, ChangesToken, Diff, Error, Reply, Since, Undo, UndoAction, UndoKey, UndoProgress,
+    Changes, ChangesToken, Diff, Error, PageLimit, Reply, Since, Undo, UndoAction, UndoKey, UndoProgress,
 };
 use lograft_types::Revision;
 
@@ -24,8 +24,7 @@ impl Call {
             range: key_or_range((list.key, list.key_bytes), range, self.limits())?,
             since: since(list.from_revision, list.since_ms, list.since_time_ms)?,
             to: optional_revision(list.to_revision),
-            limit: list.limit,
-            is_large: list.large_page,
+            limit: PageLimit::new(list.limit, list.large_page),
             values: list.values,
             token: page_token(&list.page_token)?,
             user: Some(list.user).filter(|user| !user.is_empty()),
@@ -57,7 +56,8 @@ impl Call {
         })?;
         let to = optional_revision(diff.to_revision);
         let keys_only = diff.keys_only;
-        let request = Diff { range, since, to, limit: diff.limit, is_large: diff.large_page, keys_only };
+        let request =
+            Diff { range, since, to, limit: PageLimit::new(diff.limit, diff.large_page), keys_only };
         let Reply { header: reply_header, value: page } =
             self.service().diff(&self.context, request, consistency(diff.serializable)).await?;
         let size_bytes = page.size_bytes;

@@ -5,7 +5,7 @@ use lograft_kv::{Attachment, KeyRange, KeyValue, Page, Revisions, Selection, Sor
 use lograft_node::Limits;
 use lograft_node::config::limits::MAX_LIST_BYTES;
 use lograft_proto::{TTL_GUARD_LEASE, v1};
-use lograft_service::{DeleteRange, Error, Reply, WriteOptions};
+use lograft_service::{DeleteRange, Error, PageLimit, Reply, WriteOptions};
 use lograft_types::{LeaseId, Revision};
 
 use super::{bound, consistency, either, header, key_range, key_value, optional_revision, request_id};
@@ -79,13 +79,12 @@ impl Call {
     pub(crate) async fn list(self, list: v1::ListRequest) -> Result<v1::ListResponse, Error> {
         let consistency = consistency(list.serializable);
         let revision = optional_revision(list.revision);
-        let is_large = list.large_page && list.limit == 0;
+        let limit = PageLimit::new(list.limit, list.large_page && !list.count_only);
         let selection = selection(list, self.limits())?;
-        let Reply { header: reply_header, value } = match revision {
-            Some(revision) => {
-                self.service().list_at(&self.context, selection, revision, is_large, consistency).await?
-            }
-            None => self.service().list(&self.context, selection, consistency).await?,
+        let Reply { header: reply_header, value } = if revision.is_some() || limit == PageLimit::Large {
+            self.service().list_at(&self.context, selection, revision, limit, consistency).await?
+        } else {
+            self.service().list(&self.context, selection, consistency).await?
         };
         Ok(self
             .offload(value.size_bytes(), move || v1::ListResponse {

@@ -3,7 +3,7 @@
 use futures_util::stream::{BoxStream, StreamExt, TryStreamExt};
 use lograft_proto::v1;
 use lograft_service::{
-    Error, KeptAlive, KeyTtl, LeaseInfo, LeaseStatus, ListedTtl, Reply, WriteOutcome, validate,
+    Error, KeptAlive, KeyTtl, LeaseInfo, LeaseStatus, ListedTtl, PageLimit, Reply, WriteOutcome, validate,
 };
 use lograft_types::LeaseId;
 
@@ -99,8 +99,10 @@ impl Call {
 
     pub(crate) async fn leases(self, list: v1::LeaseListRequest) -> Result<v1::LeaseListResponse, Error> {
         let start_after = LeaseId::new(list.start_after);
-        let mut reply =
-            self.service().leases(&self.context, start_after, list.limit as usize, list.large_page).await?;
+        let mut reply = self
+            .service()
+            .leases(&self.context, start_after, PageLimit::new(list.limit, list.large_page))
+            .await?;
         let mut times = Vec::new();
         if list.with_time_left {
             let leases: Vec<_> = reply.value.items.iter().map(|lease| lease.id).collect();

@@ -271,7 +271,7 @@ impl Revisions {
 }
 
 /// Merges ranges into sorted, non-adjacent ranges.
-pub(crate) fn joined(mut ranges: Vec<KeyRange>) -> Vec<KeyRange> {
+pub fn joined(mut ranges: Vec<KeyRange>) -> Vec<KeyRange> {
     ranges.sort_unstable_by(|one, other| one.start.cmp(&other.start));
     ranges.dedup_by(|next, range| {
         let is_joined = range.end.as_ref().is_none_or(|end| next.start <= *end);
@@ -289,7 +289,7 @@ pub(crate) fn contains(ranges: &[KeyRange], key: &[u8]) -> bool {
 }
 
 /// Returns the one of the sorted `ranges` that contains `key`.
-pub(crate) fn containing<'r>(ranges: &'r [KeyRange], key: &[u8]) -> Option<&'r KeyRange> {
+pub fn containing<'r>(ranges: &'r [KeyRange], key: &[u8]) -> Option<&'r KeyRange> {
     let after = ranges.partition_point(|range| *range.start <= *key);
     ranges[..after].last().filter(|range| range.contains(key))
 }

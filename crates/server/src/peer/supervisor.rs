@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::{Dialer, Link, LocalHandshakeInfo, SnapshotSender};
-use lograft_actor::change_feed::ChangeFeed;
+use lograft_actor::pace::WriteActivity;
 use lograft_actor::snapshot_files::SnapshotFiles;
 use lograft_actor::{PeerHandle, PeerQueueHandle};
 
@@ -29,7 +29,7 @@ pub struct Supervisor {
     pub(crate) dialer: Dialer,
     pub(crate) files: SnapshotFiles,
     /// Shows whether clients write, for whom a snapshot transfer is throttled. `None` always throttles it.
-    pub(crate) feed: Option<Arc<ChangeFeed>>,
+    pub(crate) writes: Option<WriteActivity>,
     /// Reads log entries that are no longer in memory.
     pub(crate) reader: LogReader<HostOs>,
     pub(crate) handshake_info: LocalHandshakeInfo,
@@ -65,7 +65,7 @@ impl Supervisor {
             dialer: self.dialer.clone(),
             actor: self.actor.clone(),
             files: self.files.clone(),
-            feed: self.feed.clone(),
+            writes: self.writes.clone(),
             transfers,
         };
         self.tasks.spawn(snapshot_sender.run().boxed());

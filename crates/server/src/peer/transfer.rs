@@ -13,7 +13,6 @@
 //!   still running when the link is closed counts as failed.
 //! - Failures are reported after a bounded exponential backoff, so a peer that always refuses costs almost nothing.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -32,8 +31,8 @@ use tracing::{debug, info, warn};
 use super::dialer::Dialer;
 use super::link::{self, LinkError};
 use super::wire::{self, InstallAnswer};
-use lograft_actor::change_feed::ChangeFeed;
 use lograft_actor::pace::Pace;
+use lograft_actor::pace::WriteActivity;
 use lograft_actor::snapshot_files::SnapshotFiles;
 use lograft_actor::{ActorGone, PeerHandle};
 use lograft_proto::v1;
@@ -75,7 +74,7 @@ pub struct SnapshotSender {
     /// This node's snapshot files.
     pub files: SnapshotFiles,
     /// If it shows no writes, a transfer is not throttled.
-    pub feed: Option<Arc<ChangeFeed>>,
+    pub writes: Option<WriteActivity>,
     /// The transfer that the node currently requests, if any.
     pub transfers: watch::Receiver<Option<Transfer>>,
 }
@@ -185,7 +184,7 @@ impl SnapshotSender {
         let sent = watch::Sender::new(0);
         let begun = Instant::now();
         let mut acknowledged = progress.subscribe();
-        let pace = Pace::new(transfer.bytes_per_second).beside_writes(self.feed.clone());
+        let pace = Pace::new(transfer.bytes_per_second).beside_writes(self.writes.clone());
         let last = tokio::select! {
             last = self.listen(transfer, info, answers, &progress, &sent) => last?,
             failed = push(file, announcement, pace, &requests, &mut acknowledged, &sent) => return Err(failed),

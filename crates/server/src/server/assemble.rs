@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use lograft_actor::pace::WriteActivity;
 use lograft_actor::snapshot_files::SnapshotFiles;
 use lograft_actor::{Actor, NodeHandle, OpenedDisk, PeerHandle, PeerQueueHandle, RequestOptions, TICK_MS};
 use lograft_config::{HttpUrl, PeerPortExtras, ServerConfig, Timings};
@@ -261,7 +262,7 @@ impl Parts {
             actor: self.peer_handle.clone(),
             dialer,
             files: self.files.clone(),
-            feed: Some(Arc::clone(self.handle.feed())),
+            writes: Some(WriteActivity::new(self.handle.feed())),
             reader: self.reader.clone(),
             handshake_info: self.handshake_info.clone(),
             silence: election_timeout(config),

@@ -1,6 +1,6 @@
 //! Authentication and authorization.
 //!
-//! A read is authorized against the same state that it reads ([`crate::node_client::read`]). A write is authorized by
+//! A read is authorized against the same state that it reads (`node_client::read`). A write is authorized by
 //! the state machine when it is applied. All other checks either reject requests early, or guard operations that do not
 //! access the store. Every denial is counted and audited here.
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use lograft_admission::tenants::Tenant;
 use lograft_kv::{
     Access, AccessChange, Command, Effect, KeyPermission, MAX_ACCESS_BYTES, Outcome, Privilege, Refusal,
-    Resources, Role, Store, Token, User, UserRef,
+    Resources, Role, Token, User, UserRef,
 };
 use lograft_node::{Consistency, Header, ResponseBody};
 use lograft_os::clock::{date, now_s};
@@ -16,7 +16,7 @@ use crate::access::authorizer::{Freshness, Permission};
 use crate::access::principal::{Denial, Principal};
 use crate::audit::AuditEvent;
 use crate::data::keys::PAIR_OVERHEAD_BYTES;
-use crate::node_client::read::View;
+use crate::node_client::view::View;
 use crate::{Error, Reply, RequestContext, Service, validate};
 
 /// The status shows a warning this long before the last operator token expires. One week is short enough that a new
@@ -91,8 +91,8 @@ impl Service {
     /// Fails if the principal is not an operator, or no leader responds in time.
     pub async fn show_auth(&self, context: &RequestContext) -> Result<Reply<AuthOverview>, Error> {
         let view = self.view_as_operator(context).await?;
-        let usage = self.quota_usage(&view.store).map(|(role, _, used)| (role.clone(), used)).collect();
-        let overview = AuthOverview { access: Arc::clone(view.store.access()), usage };
+        let usage = self.quota_usage(&view).map(|(role, _, used)| (role.clone(), used)).collect();
+        let overview = AuthOverview { access: Arc::clone(operators_access(&view)), usage };
         view.reply(context, MAX_ACCESS_BYTES as usize, overview).await
     }
 
@@ -107,11 +107,13 @@ impl Service {
         is_own: impl Fn(&str, &User) -> bool,
     ) -> Result<Reply<Arc<Access>>, Error> {
         let view = self.view(context, Permission::Authenticated, Consistency::Linearizable).await?;
-        let access = Arc::clone(view.store.access());
-        let user = view.user.as_ref().and_then(|name| access.users.get_key_value(name));
-        if !user.is_some_and(|(name, user)| is_own(name, user)) {
-            self.0.authorizer.authorize_in(context, view.store.enabled_access(), Permission::Operate)?;
-        }
+        let access = match view.access(is_own) {
+            Some(access) => Arc::clone(access),
+            None => {
+                self.0.authorizer.authorize_in(context, view.keys.enabled_access(), Permission::Operate)?;
+                Arc::clone(operators_access(&view))
+            }
+        };
         view.reply(context, MAX_ACCESS_BYTES as usize, access).await
     }
 
@@ -158,15 +160,19 @@ impl Service {
         mut change: AccessChange,
     ) -> Result<Header, Error> {
         self.validate_change(&change)?;
-        let store = self.view_as_operator(context).await.map_err(Error::not_applied)?.store;
+        let access =
+            Arc::clone(operators_access(&self.view_as_operator(context).await.map_err(Error::not_applied)?));
         match &mut change {
-            AccessChange::Enable => check_no_lockout(context, store.access())?,
+            AccessChange::Enable => {
+                check_no_lockout(context, &access)?;
+                self.check_members_stay_linked().await?;
+            }
             AccessChange::AddToken { created_s, expires_s, .. } => {
                 *created_s = now_s();
                 *expires_s = if *expires_s == 0 { 0 } else { created_s.saturating_add(*expires_s) };
             }
             AccessChange::RemoveToken { user, sha256 } => {
-                (*user, *sha256) = find_token(store.access(), user, sha256)?;
+                (*user, *sha256) = find_token(&access, user, sha256)?;
                 if matches!(&context.principal, Principal::Token(own) if **own == **sha256) {
                     let message = "not applied: this request is authenticated with the token that it would remove, \
                         which could lock you out: create a new token, and retry with that token";
@@ -192,10 +198,9 @@ impl Service {
             | AccessChange::Logout { .. }
             | AccessChange::Login { .. } => {}
         }
-        if let Some(access) = store.enabled_access() {
-            check_credential_remains(context, access, &change)?;
+        if access.enabled {
+            check_credential_remains(context, &access, &change)?;
         }
-        drop(store);
 
         Ok(self.write(context, Command::Access(change)).await?.header)
     }
@@ -229,16 +234,9 @@ impl Service {
     /// Yields the name, quota and usage of each role that has a quota.
     pub(crate) fn quota_usage<'a>(
         &'a self,
-        store: &'a Store,
+        view: &'a View,
     ) -> impl Iterator<Item = (&'a String, Resources, Resources)> {
-        let roles = store.access().roles.iter().filter(|(_, role)| !role.quota.is_zero());
-        roles.map(|(name, role)| {
-            (
-                name,
-                role.quota,
-                Resources { watches: self.role_watches(store.access(), name), ..store.resources_of(name) },
-            )
-        })
+        view.quotas(|access, role| self.role_watches(access, role))
     }
 
     /// How many watches the users of a role have on this node.
@@ -298,6 +296,10 @@ impl Service {
             | AccessChange::RevokePermission { .. } => Ok(()),
         }
     }
+}
+
+fn operators_access(view: &View) -> &Arc<Access> {
+    view.access(|_, _| false).expect("the caller should be an operator")
 }
 
 /// Checks that the caller would still have operator permissions once auth is enabled, so that callers cannot lock

@@ -95,9 +95,9 @@ impl Service {
         revision: Option<Revision>,
     ) -> Result<Reply<PairsHash>, Error> {
         let view = self.scan(context, Permission::SeeHashes, Consistency::Serializable).await?;
-        let compacted = view.store.history_status().compacted;
+        let compacted = view.keys.history_status().compacted;
         let revision = view.revision(revision)?;
-        let cost_bytes = if revision == view.store.revision() { 0 } else { view.scan_cost_bytes() };
+        let cost_bytes = if revision == view.keys.revision() { 0 } else { view.scan_cost_bytes() };
         let hash =
             view.read(context, revision, cost_bytes, move |store, _| store.pairs_hash_at(revision)).await?;
         Ok(Reply { header: view.header, value: PairsHash { hash, revision, compacted } })

@@ -5,7 +5,6 @@
 //! low priority, at a limited rate. One that an operator waits for is limited only beside writes.
 
 use std::ops::ControlFlow;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -226,10 +225,10 @@ impl Service {
     async fn paced<T: Send + 'static>(&self, check: impl FnOnce(Progress<'_>) -> T + Send + 'static) -> T {
         let pass = self.0.scrubber.pass.clone();
         let is_awaited = *self.0.scrubber.requested_ms.borrow() > 0 && pass.borrow().outcome.is_none();
-        let feed = is_awaited.then(|| Arc::clone(self.handle().feed()));
+        let writes = is_awaited.then(|| self.handle().write_activity());
         let (done, result) = oneshot::channel();
         threads::spawn_in_background("lograft-scrub", move || {
-            let mut pace = Pace::new(BYTES_PER_SECOND).beside_writes(feed);
+            let mut pace = Pace::new(BYTES_PER_SECOND).beside_writes(writes);
             let result = check(&mut |bytes| {
                 // Nobody waits for progress, so no task is woken.
                 pass.send_if_modified(|pass| {

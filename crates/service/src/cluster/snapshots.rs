@@ -198,7 +198,7 @@ impl Service {
     /// Returns a function that blocks after a number of bytes, to limit a thread's rate beside writes. It does not
     /// while memory is short, because the node may then be waiting for that thread.
     fn pacer(&self, bytes_per_second: u64) -> impl FnMut(u64) + Send + use<> {
-        let mut pace = Pace::new(bytes_per_second).beside_writes(Some(Arc::clone(self.handle().feed())));
+        let mut pace = Pace::new(bytes_per_second).beside_writes(Some(self.handle().write_activity()));
         let shortage = self.handle().admission().memory_shortage();
         let old_states = self.handle().admission().old_states.clone();
         move |bytes| {
@@ -229,7 +229,7 @@ impl Service {
         stamp: Vec<u8>,
         chunks: mpsc::Sender<Result<Bytes, Error>>,
     ) {
-        let mut pace = Pace::new(BYTES_PER_SECOND).beside_writes(Some(Arc::clone(self.handle().feed())));
+        let mut pace = Pace::new(BYTES_PER_SECOND).beside_writes(Some(self.handle().write_activity()));
         let mut offset = 0;
         let stall = self.0.tuning.backup_stall;
         let Contents { size_bytes, mut spool, mut check, .. } = contents;

@@ -16,8 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::access::authorizer::Permission;
 use crate::coordination::lease::reserve_scan;
-use crate::node_client::read::View;
-use crate::offload::{KEY_BYTES, offload};
+use crate::offload::offload;
 use crate::stream::StreamPermission;
 use crate::{Error, Reply, RequestContext, Service, validate};
 
@@ -135,13 +134,15 @@ impl Service {
         let consistency = if is_current { Consistency::Serializable } else { Consistency::Linearizable };
         let view = self.view(context, Permission::Authenticated, consistency).await?;
         self.deny_foreign_lease(context, &view, lease, None)?;
-        let View { header, store, user: Some(user), .. } = view else { return Ok(None) };
-        if store.lease(lease).is_none() {
-            return Ok(Some(header));
+        if view.user().is_none() {
+            return Ok(None);
         }
-        let cost_bytes = KEY_BYTES * store.count_attached(lease);
+        if !view.leases().exists(lease) {
+            return Ok(Some(view.header));
+        }
+        let cost_bytes = view.leases().keys_cost_bytes(lease);
         let _work = reserve_scan(context, cost_bytes).await?;
-        match offload(context, cost_bytes, move || store.may_keep_alive(&user, lease)).await {
+        match offload(context, cost_bytes, move || view.leases().may_keep_alive(lease)).await {
             true => Ok(None),
             false => Err(self.deny_lease_keys(context)),
         }
@@ -151,11 +152,10 @@ impl Service {
     /// acknowledging it. Unlike a follower's, that state is stale only for as long as a deposed leader takes to notice.
     async fn protect(&self, context: &RequestContext, lease: LeaseId) {
         let view = self.try_view(context, Permission::Authenticated, Consistency::Serializable).await;
-        let Ok(Ok(View { store, user, .. })) = view else { return };
-        if let Some(user) = user {
-            let cost_bytes = KEY_BYTES * store.count_attached(lease);
-            let is_allowed =
-                move || store.lease_for(Some(&user), lease).is_some() && store.may_keep_alive(&user, lease);
+        let Ok(Ok(view)) = view else { return };
+        if view.user().is_some() {
+            let cost_bytes = view.leases().keys_cost_bytes(lease);
+            let is_allowed = move || view.leases().exists(lease) && view.leases().may_keep_alive(lease);
             if !offload(context, cost_bytes, is_allowed).await {
                 return;
             }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use lograft_admission::reservations::Work;
-use lograft_kv::{KeyRange, Store};
+use lograft_kv::KeyRange;
 use lograft_node::config::limits::MIB;
 use lograft_node::{Consistency, LeaseAction, LeaseTime};
 use lograft_types::{LeaseId, Reason};
@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::access::authorizer::Permission;
 use crate::data::keys::PAIR_OVERHEAD_BYTES;
-use crate::node_client::read::View;
+use crate::node_client::view::keys::Keys;
 use crate::{Error, Listed, Reply, RequestContext, Service, validate};
 
 /// The most keys in one page of TTLs.
@@ -65,14 +65,15 @@ impl Service {
         // A lease that has ended may have been replaced by a write, so the key is then read again.
         let mut ended = None;
         loop {
-            let View { header, store, .. } =
-                self.view(context, permission, Consistency::Linearizable).await?;
-            let lease = match store.get(&key).map(|stored| stored.lease()) {
+            let view = self.view(context, permission, Consistency::Linearizable).await?;
+            let header = view.header;
+            let lease = view.metadata(&range).next().map(|(_, metadata)| metadata.lease);
+            let lease = match lease {
                 Some(lease) if Some(lease) != ended => lease,
                 Some(_) | None => return Err(Error::new(Reason::KeyNotFound, "there is no such key")),
             };
-            let is_own = store.lease(lease).is_some_and(|lease| lease.is_key_ttl);
-            drop(store);
+            let is_own = view.keys.lease(lease).is_some_and(|lease| lease.is_key_ttl);
+            drop(view);
 
             if renews && !is_own {
                 return Err(not_renewable(lease));
@@ -102,7 +103,7 @@ impl Service {
         let mut view = self.scan(context, Permission::Read(&range), Consistency::Linearizable).await?;
         // The queries below are part of the turn.
         let _work = view.work.take();
-        let page = first_keys(&view.store, &range);
+        let page = first_keys(&view.keys, &range);
         let size_bytes = page.items.iter().map(|item| item.key.len() + PAIR_OVERHEAD_BYTES).sum();
         let Reply { header, value: mut page } = view.reply(context, size_bytes, page).await?;
 
@@ -147,7 +148,7 @@ impl Service {
 }
 
 /// Returns a page of keys, in which those with a TTL of their own still have all of it.
-fn first_keys(store: &Store, range: &KeyRange) -> Listed<ListedTtl> {
+fn first_keys(store: &Keys, range: &KeyRange) -> Listed<ListedTtl> {
     let mut items = Vec::new();
     let mut bytes = 0;
     for (key, stored) in store.range(range) {

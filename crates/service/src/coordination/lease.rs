@@ -1,12 +1,10 @@
 //! Granting, revoking and inspecting leases. With auth enabled, a user sees only their own leases and those without an
 //! owner, unless [etcd's rules](lograft_kv::PermissionRules::Etcd) apply.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use lograft_admission::reservations::Work;
 use lograft_admission::tenants::{Pool, PoolPermit, is_fair};
-use lograft_kv::{Command, Effect, KeyValue, Label, Lease, PermissionRules, Store, owner_id};
+use lograft_kv::{Command, Effect, KeyValue, Label, Metadata};
 use lograft_node::config::limits::MAX_LIST_BYTES;
 use lograft_node::{Consistency, LeaseAction, LeaseTime, ResponseBody};
 use lograft_os::clock::now_s;
@@ -15,8 +13,9 @@ use lograft_types::{LeaseId, MAX_LEASE_NAME_BYTES, Reason};
 use crate::access::authorizer::Permission;
 use crate::access::principal::Denial;
 use crate::audit::AuditEvent;
+use crate::data::page::PageLimit;
 use crate::node_client::Control;
-use crate::node_client::read::View;
+use crate::node_client::view::View;
 use crate::offload::{KEY_BYTES, is_large, offload};
 use crate::{Error, Reply, RequestContext, Service, validate};
 
@@ -28,9 +27,6 @@ const LEASE_INFO_BYTES: usize = MAX_LEASE_NAME_BYTES + validate::MAX_AUTH_NAME_B
 
 /// The maximum size of one entry in a list of lease ids, as JSON.
 const LEASE_ID_BYTES: usize = 32;
-
-/// The name under which a [TTL lease](Lease::is_key_ttl) is listed.
-const KEY_TTL_NAME: &str = "key TTL";
 
 /// One page of a list.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -107,10 +103,10 @@ impl Service {
             let view = self.view(context, Permission::Authenticated, Consistency::Linearizable).await;
             let view = view.map_err(Error::not_applied)?;
             self.deny_foreign_lease(context, &view, lease, None).map_err(Error::not_applied)?;
-            if view.user.is_some() && view.store.lease(lease).is_none() {
+            if view.user().is_some() && !view.leases().exists(lease) {
                 return Err(Error::lease_expired(lease).not_applied());
             }
-            if may_not_grant(view.store.enabled_access()) && view.store.count_attached(lease) > 0 {
+            if may_not_grant(view.keys.enabled_access()) && view.leases().has_keys(lease) {
                 return Err(self.deny_lease_keys(context).not_applied());
             }
         }
@@ -133,19 +129,16 @@ impl Service {
         keys_after: Option<Bytes>,
     ) -> Result<Reply<LeaseStatus>, Error> {
         validate::lease(lease)?;
-        let (View { header, store, user, .. }, time) = self.view_lease(context, lease).await?;
+        let (view, time) = self.view_lease(context, lease).await?;
+        let header = view.header;
         let time = time.ok_or_else(|| Error::lease_expired(lease))?;
         let mut keys = Listed { items: Vec::new(), more: false };
         if let Some(after) = keys_after {
-            let cost_bytes = KEY_BYTES * store.count_attached(lease);
+            let cost_bytes = view.leases().keys_cost_bytes(lease);
             let _work = reserve_scan(context, cost_bytes).await?;
-            let page = store.attached_keys_after(lease, &after).take(MAX_LISTED);
-            let page_bytes = page.map(|key| KEY_BYTES + key.len()).sum::<usize>();
+            let page_bytes = view.leases().key_bytes(lease, &after, MAX_LISTED);
             context.reserve_response(page_bytes.min(MAX_LIST_BYTES)).await?;
-            let list = move || {
-                let is_allowed = user.is_none_or(|user| store.can_list_lease_keys(&user, lease));
-                is_allowed.then(|| attached_keys(&store, lease, &after))
-            };
+            let list = move || view.leases().keys(lease, &after).map(first_page);
             keys = offload(context, cost_bytes, list).await.ok_or_else(|| self.deny_lease_keys(context))?;
         }
         Ok(Reply { header, value: LeaseStatus { time, keys } })
@@ -161,24 +154,26 @@ impl Service {
         lease: LeaseId,
         with_keys: bool,
     ) -> Result<Reply<Option<(LeaseTime, Vec<Bytes>)>>, Error> {
-        let (View { header, store, user, .. }, time) = self.view_lease(context, lease).await?;
+        let (view, time) = self.view_lease(context, lease).await?;
+        let header = view.header;
         if time.is_none() || !with_keys {
             return Ok(Reply { header, value: time.map(|time| (time, Vec::new())) });
         }
-        let cost_bytes = KEY_BYTES * store.count_attached(lease);
+        let cost_bytes = view.leases().keys_cost_bytes(lease);
         let _work = reserve_scan(context, cost_bytes).await?;
         let measure = move || {
-            let is_allowed = user.is_none_or(|user| store.can_list_lease_keys(&user, lease));
-            let key_bytes = store.attached_keys(lease).map(<[u8]>::len).sum::<usize>();
-            is_allowed.then_some((cost_bytes + key_bytes, store))
+            let bytes = view.leases().keys(lease, &[])?.map(|(key, _)| KEY_BYTES + key.len()).sum::<usize>();
+            Some((bytes, view))
         };
         let denied = || self.deny_lease_keys(context);
-        let (bytes, store) = offload(context, cost_bytes, measure).await.ok_or_else(denied)?;
+        let (bytes, view) = offload(context, cost_bytes, measure).await.ok_or_else(denied)?;
         // The keys may exceed the most that a response can reserve, so they also count as request memory.
         context.reservation.cover_body(bytes)?;
         context.reserve_response(bytes).await?;
-        let copy = move || store.attached_keys(lease).map(Bytes::copy_from_slice).collect();
-        Ok(Reply { header, value: time.zip(Some(offload(context, bytes, copy).await)) })
+        let copy = move || {
+            Some(view.leases().keys(lease, &[])?.map(|(key, _)| Bytes::copy_from_slice(key)).collect())
+        };
+        Ok(Reply { header, value: time.zip(offload(context, bytes, copy).await) })
     }
 
     /// Returns a lease's remaining time, if it exists, and a view that is at least as new.
@@ -192,7 +187,7 @@ impl Service {
         let mut view = self.view(context, Permission::Authenticated, Consistency::Linearizable).await?;
         view.header = header;
         self.deny_foreign_lease(context, &view, lease, None)?;
-        let time = view.store.lease(lease).and(time);
+        let time = if view.leases().exists(lease) { time } else { None };
         Ok((view, time))
     }
 
@@ -210,7 +205,7 @@ impl Service {
         lease: LeaseId,
         event: Option<AuditEvent>,
     ) -> Result<(), Error> {
-        if view.store.lease(lease).is_none_or(|found| view.store.may_use(view.user.as_deref(), found)) {
+        if !view.leases().is_foreign(lease) {
             return Ok(());
         }
         let error = Error::new(Reason::PermissionDenied, format!("lease {lease} belongs to another user"));
@@ -223,23 +218,16 @@ impl Service {
     /// # Errors
     /// Fails if the client is not authenticated, or no leader responds in time.
     pub async fn lease_ids(&self, context: &RequestContext) -> Result<Reply<Vec<LeaseId>>, Error> {
-        let View { header, store, user, .. } =
-            self.view(context, Permission::Authenticated, Consistency::Linearizable).await?;
-        let cost_bytes = KEY_BYTES * store.lease_count();
+        let view = self.view(context, Permission::Authenticated, Consistency::Linearizable).await?;
+        let header = view.header;
+        let cost_bytes = KEY_BYTES * view.leases().count();
         let _work = reserve_scan(context, cost_bytes).await?;
-        context.reserve_response(LEASE_ID_BYTES * store.lease_count()).await?;
-        let required = if store.access().rules == PermissionRules::Etcd { store.lease_count() } else { 0 };
-        let list =
-            move || store.leases_for(user.as_deref(), LeaseId::NONE).map(|(id, _)| id).collect::<Vec<_>>();
-        let value = offload(context, cost_bytes, list).await;
-        if value.len() < required {
-            return Err(self.deny_lease_keys(context));
-        }
-        Ok(Reply { header, value })
+        context.reserve_response(LEASE_ID_BYTES * view.leases().count()).await?;
+        let ids = offload(context, cost_bytes, move || view.leases().ids()).await;
+        Ok(Reply { header, value: ids.ok_or_else(|| self.deny_lease_keys(context))? })
     }
 
-    /// Lists one page of the leases with ids above `start_after`. Operators see every user's leases. A limit of 0 means
-    /// 1,000, or with `large_page` as many as certainly fit into [`MAX_LIST_BYTES`].
+    /// Lists one page of the leases with ids above `start_after`. Operators see every user's leases.
     ///
     /// # Errors
     /// Fails if the limit is above 1,000, the client is not authenticated, or no leader responds in time.
@@ -247,28 +235,23 @@ impl Service {
         &self,
         context: &RequestContext,
         start_after: LeaseId,
-        limit: usize,
-        large_page: bool,
+        limit: PageLimit,
     ) -> Result<Reply<Listed<LeaseInfo>>, Error> {
-        let limit = match limit {
-            0 if large_page && !self.lacks_memory() => MAX_LIST_BYTES / LEASE_INFO_BYTES,
-            0 => MAX_LISTED,
-            1..=MAX_LISTED => limit,
-            _ => {
-                return Err(Error::invalid(format!(
-                    "the requested limit is {limit} leases, the maximum is {MAX_LISTED}"
-                )));
-            }
-        };
-        let View { header, store, user, .. } =
-            self.view(context, Permission::Authenticated, Consistency::Linearizable).await?;
+        limit.validate("leases")?;
+        let view = self.view(context, Permission::Authenticated, Consistency::Linearizable).await?;
+        let header = view.header;
         // The scan may visit every lease, because it skips those of other users one by one.
-        let cost_bytes = KEY_BYTES * store.lease_count();
+        let cost_bytes = KEY_BYTES * view.leases().count();
         let _work = reserve_scan(context, cost_bytes).await?;
-        context.reserve_response(LEASE_INFO_BYTES * limit.min(store.lease_count())).await?;
-        let value =
-            offload(context, cost_bytes, move || list(&store, user.as_deref(), start_after, limit)).await;
-        Ok(Reply { header, value })
+        let page = self.reserve_page(context, limit, LEASE_INFO_BYTES);
+        let max_items = page.max_items;
+        page.cover(context, LEASE_INFO_BYTES * max_items.min(view.leases().count())).await?;
+
+        let list = move || {
+            let mut rest = view.leases().list(start_after);
+            Listed { items: rest.by_ref().take(max_items).collect(), more: rest.next().is_some() }
+        };
+        Ok(Reply { header, value: offload(context, cost_bytes, list).await })
     }
 
     /// Asks the leader for a lease's TTL, after a renewal if `action` is one. The value is `None` if the lease is
@@ -293,16 +276,15 @@ impl Service {
         // Skip the check if the local store cannot be read, for example while a snapshot is loading. The leader can
         // still grant the lease.
         let view = self.try_view(context, Permission::Authenticated, Consistency::Serializable).await;
-        let Ok(Ok(View { store, user, .. })) = view else { return Ok(()) };
+        let Ok(Ok(view)) = view else { return Ok(()) };
         // Do not enforce the limit if the lease already exists. The request is then probably a retry, and the client
         // must learn that its lease exists.
-        if store.lease(lease).is_some() {
+        if view.leases().exists(lease) {
             return Ok(());
         }
 
         let limit = self.limits().max_leases;
-        let all = store.granted_leases();
-        let own = user.map_or(all, |user| store.leases_granted_to(&user));
+        let (all, own) = view.leases().granted();
         if is_fair(Pool::size(limit), all + 1, own + 1) {
             return Ok(());
         }
@@ -321,50 +303,16 @@ pub(crate) async fn reserve_scan(
     Ok(Some(context.reservation.reserve_work(Work::Read, context.deadline).await?))
 }
 
-/// Returns a function that describes a lease which is visible to `user`.
-pub(crate) fn describe_leases<'a>(
-    store: &'a Store,
-    user: Option<&str>,
-) -> impl Fn(LeaseId, &Lease) -> LeaseInfo + use<'a> {
-    let owners: BTreeMap<_, _> = store.access().users.keys().map(|name| (owner_id(name), name)).collect();
-    let sees_all = user.is_none_or(|user| store.access().is_operator(user));
-    let own = user.map(owner_id);
-    move |id, lease| {
-        let is_open = sees_all || lease.owner == 0 || Some(lease.owner) == own;
-        let label = if lease.is_key_ttl {
-            Some(Label { name: KEY_TTL_NAME.to_owned(), since_s: 0 })
-        } else if is_open {
-            lease.label.as_deref().cloned()
-        } else {
-            None
-        };
-        LeaseInfo {
-            id,
-            ttl_ms: lease.ttl_ms,
-            owner: owners.get(&lease.owner).filter(|_| is_open).map(ToString::to_string),
-            label,
-            keys: (sees_all || Some(lease.owner) == own).then(|| store.count_attached(id)),
-        }
-    }
-}
-
-fn list(store: &Store, user: Option<&str>, after: LeaseId, limit: usize) -> Listed<LeaseInfo> {
-    let describe = describe_leases(store, user);
-    let mut rest = store.leases_for(user, after);
-    let items = rest.by_ref().take(limit).map(|(id, lease)| describe(id, lease)).collect();
-    Listed { items, more: rest.next().is_some() }
-}
-
-fn attached_keys(store: &Store, lease: LeaseId, after: &[u8]) -> Listed<KeyValue> {
+/// Returns the first keys of a lease, without their values.
+fn first_page<'a>(keys: impl Iterator<Item = (&'a [u8], Metadata)>) -> Listed<KeyValue> {
     let mut items = Vec::new();
     let mut bytes = 0;
-    for key in store.attached_keys_after(lease, after) {
+    for (key, metadata) in keys {
         bytes += key.len();
         if items.len() == MAX_LISTED || bytes > MAX_LIST_BYTES {
             return Listed { items, more: true };
         }
-        let stored = store.get(key).expect("a key attached to a lease should exist");
-        items.push(stored.metadata().without_value().with_key(&Bytes::copy_from_slice(key)));
+        items.push(metadata.without_value().with_key(&Bytes::copy_from_slice(key)));
     }
     Listed { items, more: false }
 }

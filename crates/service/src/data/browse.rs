@@ -3,16 +3,17 @@
 //! Each works on one view, and returns a bounded page.
 
 use bytes::Bytes;
-use lograft_kv::{KeyRange, LockCandidate, Store, TreeEntry, Usage};
+use lograft_kv::{KeyRange, LockCandidate, TreeEntry, Usage};
 use lograft_node::Consistency;
 use lograft_node::config::limits::{MAX_LIST_BYTES, MIB};
 use lograft_types::{LeaseId, MAX_LEASE_NAME_BYTES, Revision};
 
 use crate::access::authorizer::Permission;
-use crate::coordination::lease::{LeaseInfo, Listed, describe_leases};
+use crate::coordination::lease::{LeaseInfo, Listed};
 use crate::data::keys::PAIR_OVERHEAD_BYTES;
-use crate::node_client::read::View;
-use crate::offload::{KEY_BYTES, scan_cost_bytes};
+use crate::node_client::view::View;
+use crate::node_client::view::leases::Leases;
+use crate::offload::KEY_BYTES;
 use crate::{Error, Reply, RequestContext, Service, validate};
 
 /// The work after which a search returns what it has found: about 200,000 short keys.
@@ -147,7 +148,7 @@ impl Service {
         let mut budget = Budget::new(limit)?;
         let view = self.scan(context, Permission::Read(&range), consistency).await?;
         let cost_bytes = ENTRY_COST_BYTES * budget.items;
-        let tree = move |View { store, .. }: &View| {
+        let tree = move |View { keys: store, .. }: &View| {
             let children = store.children(&prefix, &start, reverse);
             let mut rest = children.filter(|entry| !skips_start || *entry.name() != start).peekable();
             let mut items = Vec::new();
@@ -178,10 +179,11 @@ impl Service {
         let range = KeyRange::prefix(&prefix);
         let budget = Budget::new(limit)?;
         let view = self.scan(context, Permission::Read(&range), consistency).await?;
-        let cost_bytes = scan_cost_bytes(&view.store, &range);
-        let largest = move |View { store, .. }: &View| {
-            let [folders, keys] =
-                store.largest(&prefix, depth.max(1) as usize, budget.items).map(|mut ranking| {
+        let cost_bytes = view.keys.scan_cost_bytes(&range);
+        let largest = move |View { keys: store, .. }: &View| {
+            let rankings = store.largest(&prefix, depth.max(1) as usize, budget.items);
+            let [folders, keys] = rankings.map_or_else(Default::default, |rankings| {
+                rankings.map(|mut ranking| {
                     let mut half = Budget { bytes: budget.bytes / 2, ..budget };
                     let mut entries = Vec::new();
                     while !half.is_spent()
@@ -191,7 +193,8 @@ impl Service {
                         entries.push(entry);
                     }
                     entries
-                });
+                })
+            });
             Largest { usage: store.usage(&range), folders, keys }
         };
         let size_bytes = |found: &Largest| found.folders.iter().chain(&found.keys).map(entry_bytes).sum();
@@ -215,8 +218,8 @@ impl Service {
         let mut budget = Budget::new(limit)?;
         let view = self.scan(context, Permission::Read(&KeyRange::prefix(prefix)), consistency).await?;
         let range = KeyRange::after(prefix, start_after);
-        let cost_bytes = scan_cost_bytes(&view.store, &range);
-        let matches = move |View { store, .. }: &View| {
+        let cost_bytes = view.keys.scan_cost_bytes(&range);
+        let matches = move |View { keys: store, .. }: &View| {
             let mut keys = store.search(&range, &text);
             let mut entries = Vec::new();
             let mut scanned_bytes = 0;
@@ -247,8 +250,8 @@ impl Service {
         let view = self.scan(context, Permission::Authenticated, Consistency::Linearizable).await?;
         let names = KeyRange::after(prefix, start_after);
         let budget = Budget::new(0)?;
-        let cost_bytes = KEY_BYTES * (view.store.lease_count() + view.store.len());
-        let list = move |view: &View| locks(&view.store, view.user.as_deref(), &names, budget);
+        let cost_bytes = view.leases().locks_cost_bytes();
+        let list = move |view: &View| locks(view.leases(), &names, budget);
         let size_bytes = |locks: &Listed<Lock>| {
             locks.items.iter().flat_map(|lock| &lock.candidates).map(client_bytes).sum()
         };
@@ -256,21 +259,21 @@ impl Service {
     }
 }
 
-fn locks(store: &Store, user: Option<&str>, names: &KeyRange, mut budget: Budget) -> Listed<Lock> {
-    let describe = describe_leases(store, user);
+fn locks(leases: Leases<'_>, names: &KeyRange, mut budget: Budget) -> Listed<Lock> {
+    let describe = leases.lookup();
     let client = |LockCandidate { created, key, lease, value, .. }| {
         let key = Bytes::copy_from_slice(key);
         let value =
             if value.len() <= MAX_LISTED_VALUE_BYTES { Bytes::copy_from_slice(value) } else { Bytes::new() };
-        let info = store.lease_for(user, lease).map(|stored| describe(lease, stored));
+        let info = describe(lease);
         // An etcd session takes many locks with one lease, so the time of the grant is only the fallback.
         let granted_s = info.as_ref().and_then(|info| info.label.as_ref()).map(|label| label.since_s);
         let granted_ms = granted_s.filter(|time_s| *time_s > 0).map(|time_s| time_s.saturating_mul(1000));
-        let since_ms = store.time_of_change(&key, created).or(granted_ms);
+        let since_ms = leases.joined_ms(&key, created).or(granted_ms);
         LockClient { key, value, created, since_ms, lease, info }
     };
     let mut items = Vec::new();
-    for (name, queue) in store.locks(user, names, budget.items + 1) {
+    for (name, queue) in leases.locks(names, budget.items + 1) {
         let count = queue.len();
         let holders = lograft_types::lock_key::holders(queue.iter().map(|candidate| candidate.slots));
         let mut candidates = Vec::new();

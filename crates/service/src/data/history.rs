@@ -8,7 +8,7 @@ use std::fmt;
 use bytes::Bytes;
 use lograft_kv::{
     ChangePosition, Command, Compacted, HistoryStatus, KeyDiff, KeyRange, KeyValue, Page, PastChange,
-    Selection, Store, Usage,
+    Selection, Usage,
 };
 use lograft_node::config::limits::{MAX_LARGE_PAGE_CHANGES, MAX_LIST_BYTES, MIN_HISTORY_BYTES};
 use lograft_node::{Consistency, Header, WriteBlocker};
@@ -20,12 +20,18 @@ use tokio::time::timeout_at;
 
 use crate::access::authorizer::{Freshness, Permission};
 use crate::data::keys::{PAIR_OVERHEAD_BYTES, page_bytes};
-use crate::node_client::read::View;
-use crate::offload::{past_cost_bytes, scan_cost_bytes, search};
+use crate::data::page::PageLimit;
+use crate::node_client::view::View;
+use crate::node_client::view::keys::Keys;
+use crate::offload::search;
 use crate::{Error, Reply, RequestContext, Service, validate};
 
 /// The overhead of a change or a diff in a response: two versions, the time, the user and JSON field names.
 const DIFF_OVERHEAD_BYTES: usize = 4 * PAIR_OVERHEAD_BYTES;
+
+/// The assumed size of a change or a diff in a large page, which has at least a key.
+const SMALL_DIFF_BYTES: usize = DIFF_OVERHEAD_BYTES + 16;
+const _: () = assert!(MAX_LIST_BYTES / SMALL_DIFF_BYTES <= MAX_LARGE_PAGE_CHANGES as usize);
 
 /// The start of a period. The period contains the changes after this point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,10 +53,8 @@ pub struct Changes {
     pub since: Option<Since>,
     /// The last revision of the period; `None`: the current one.
     pub to: Option<Revision>,
-    /// The maximum number of changes; 0 for the server's limit.
-    pub limit: u32,
-    /// Whether a page without a `limit` may have up to [`MAX_LARGE_PAGE_CHANGES`].
-    pub is_large: bool,
+    /// The size of the page.
+    pub limit: PageLimit,
     /// Whether the caller will send the values, which then count towards the size of the page.
     pub values: bool,
     /// Continue an earlier list. Overrides `since` and `to`.
@@ -93,10 +97,8 @@ pub struct Diff {
     pub since: Since,
     /// The later state; `None`: the current one.
     pub to: Option<Revision>,
-    /// The maximum number of keys; 0 for the server's limit.
-    pub limit: u32,
-    /// Whether a page without a `limit` may have up to [`MAX_LARGE_PAGE_CHANGES`].
-    pub is_large: bool,
+    /// The size of the page.
+    pub limit: PageLimit,
     /// Whether the caller omits the values. Otherwise a dropped value fails the request.
     pub keys_only: bool,
 }
@@ -135,7 +137,7 @@ impl fmt::Display for ChangesToken {
 impl View {
     /// Returns the revision, or the current one for `None`.
     pub(crate) fn revision(&self, revision: Option<Revision>) -> Result<Revision, Error> {
-        let present = self.store.revision();
+        let present = self.keys.revision();
         Some(revision.unwrap_or(present))
             .filter(|revision| *revision <= present)
             .ok_or_else(|| Error::future_revision(present))
@@ -149,7 +151,7 @@ impl View {
         to: Option<Revision>,
     ) -> Result<(Revision, Revision), Error> {
         let to = self.revision(to)?;
-        if self.store.is_skipped(to) {
+        if self.keys.is_skipped(to) {
             return Err(self
                 .compacted(context, to, &format!("revision {to} was skipped by a restore"))
                 .await);
@@ -162,7 +164,7 @@ impl View {
             Since::AgoMs(ago_ms) => unix_time_ms().saturating_sub(ago_ms),
             Since::TimeMs(time_ms) => time_ms,
         };
-        match self.store.revision_before(time_ms) {
+        match self.keys.revision_before(time_ms) {
             Ok(from) => Ok((from.min(to), to)),
             Err(Compacted) => {
                 let problem = "the history does not reach back to the requested time";
@@ -174,8 +176,10 @@ impl View {
     /// If a period is one archived revision, narrows the range to that revision's keys. The history of other keys,
     /// which may have gaps, is then not needed.
     pub(crate) fn narrow(&mut self, from: Revision, to: Revision) {
-        if let Some(span) = self.store.archived_span(to).filter(|_| from.next() == to) {
-            self.range = self.range.and(&span);
+        if from.next() == to
+            && let Some(span) = self.keys.archived_span(&self.range, to)
+        {
+            self.range = span;
         }
     }
 
@@ -185,14 +189,14 @@ impl View {
         context: &RequestContext,
         revision: Revision,
         cost_bytes: usize,
-        read: impl FnOnce(&Store, &KeyRange) -> Result<T, Compacted> + Send + 'static,
+        read: impl FnOnce(&Keys, &KeyRange) -> Result<T, Compacted> + Send + 'static,
     ) -> Result<T, Error> {
-        let store = self.store.clone();
+        let store = self.keys.clone();
         let range = self.range.clone();
         match search(context, cost_bytes, move || read(&store, &range)).await? {
             Ok(result) => Ok(result),
             Err(Compacted) => {
-                let is_skipped = self.store.is_skipped(revision);
+                let is_skipped = self.keys.is_skipped(revision);
                 let cause = if is_skipped { "was skipped by a restore" } else { "has been compacted" };
                 Err(self.compacted(context, revision, &format!("revision {revision} {cause}")).await)
             }
@@ -200,7 +204,7 @@ impl View {
     }
 
     pub(crate) fn scan_cost_bytes(&self) -> usize {
-        past_cost_bytes(&self.store, &self.range)
+        self.keys.past_cost_bytes(&self.range)
     }
 
     /// Returns the error for a read from `revision` on that has failed.
@@ -210,7 +214,7 @@ impl View {
         revision: Revision,
         problem: &str,
     ) -> Error {
-        let store = self.store.clone();
+        let store = self.keys.clone();
         let range = self.range.clone();
         let oldest = move || match store.oldest_revision(&range) {
             // Older revisions are readable, so a restore has skipped this one.
@@ -222,18 +226,14 @@ impl View {
     }
 }
 
-/// Lets a page have as many keys of the average size as fit, with their overhead, into [`MAX_LIST_BYTES`].
-fn enlarge(selection: &mut Selection, store: &Store) {
+/// The average size of a selection's pairs in a response.
+fn pair_bytes(selection: &Selection, keys: &Keys) -> usize {
     /// The assumed size of a key without its value.
     const KEY_BYTES: usize = 64;
-    let usage = store.usage(&selection.range);
+    let usage = keys.usage(&selection.range);
     let pair_bytes = (usage.bytes / usage.keys.max(1)) as usize;
     let pair_bytes = if selection.keys_only { pair_bytes.min(KEY_BYTES) } else { pair_bytes };
-    let limit = MAX_LIST_BYTES / (pair_bytes.max(KEY_BYTES / 4) + PAIR_OVERHEAD_BYTES);
-    if limit > selection.limit as usize {
-        selection.limit = limit as u32;
-        selection.max_bytes = MAX_LIST_BYTES - limit * PAIR_OVERHEAD_BYTES;
-    }
+    pair_bytes.max(KEY_BYTES / 4) + PAIR_OVERHEAD_BYTES
 }
 
 impl Service {
@@ -257,7 +257,7 @@ impl Service {
         view.reply(context, value.as_ref().map_or(0, KeyValue::size_bytes), value).await
     }
 
-    /// Lists one page of keys as of a revision. Only its size limits a page that `is_large`.
+    /// Lists one page of keys as of a revision, or else as they are. The selection's own limit is ignored.
     ///
     /// # Errors
     /// Fails like [`Self::list`], or if the revision was compacted or does not exist yet.
@@ -265,19 +265,23 @@ impl Service {
         &self,
         context: &RequestContext,
         mut selection: Selection,
-        revision: Revision,
-        is_large: bool,
+        revision: Option<Revision>,
+        limit: PageLimit,
         consistency: Consistency,
     ) -> Result<Reply<Page>, Error> {
+        limit.validate("keys")?;
         validate::selection(&mut selection, MAX_LIST_BYTES, self.limits())?;
         let view = self.scan(context, Permission::Read(&selection.range), consistency).await?;
-        let revision = view.revision(Some(revision))?;
-        if is_large && !self.lacks_memory() {
-            enlarge(&mut selection, &view.store);
+        let revision = view.revision(revision)?;
+        let reserved = self.reserve_page(context, limit, pair_bytes(&selection, &view.keys));
+        selection.limit = reserved.max_items as u32;
+        if reserved.is_large() {
+            selection.max_bytes = MAX_LIST_BYTES - reserved.max_items * PAIR_OVERHEAD_BYTES;
         }
-        let read = move |store: &Store, _: &KeyRange| store.page_at(&selection, revision);
+
+        let read = move |keys: &Keys, _: &KeyRange| keys.page_at(&selection, revision);
         let page = view.read(context, revision, view.scan_cost_bytes(), read).await?;
-        view.reply(context, page_bytes(&page), page).await
+        view.reply_with_page(context, reserved, page_bytes(&page), page).await
     }
 
     /// Lists one page of the changes of a range, newest first.
@@ -291,8 +295,9 @@ impl Service {
         request: Changes,
         consistency: Consistency,
     ) -> Result<Reply<ChangesPage>, Error> {
-        let Changes { range, since, to, limit, is_large, values, token, user, no_locks } = request;
-        let size = self.page_size(&range, limit, is_large, values)?;
+        let Changes { range, since, to, limit, values, token, user, no_locks } = request;
+        validate::range(&range, self.limits())?;
+        limit.validate("keys")?;
         let mut view = self.scan(context, Permission::Read(&range), consistency).await?;
         let after = |to: Revision| ChangePosition { revision: to, op: u32::MAX };
         let (from, end) = match (token, since) {
@@ -305,7 +310,9 @@ impl Service {
             (None, None) => (Revision::new(0), after(view.revision(to)?)),
         };
         view.narrow(from, end.revision);
-        let read = move |store: &Store, range: &KeyRange| {
+        let reserved = self.reserve_page(context, limit, SMALL_DIFF_BYTES);
+        let size = PageSize { limit: reserved.max_items, values };
+        let read = move |store: &Keys, range: &KeyRange| {
             let is_complete = || store.lists_changes_after(range, from.max(Revision::EMPTY_STORE));
             if from.get() > 0 && !is_complete() {
                 return Err(Compacted);
@@ -329,7 +336,7 @@ impl Service {
             Ok(ChangesPage { changes, next, compacted_through, size_bytes })
         };
         let page = view.read(context, from, usize::MAX, read).await?;
-        view.reply(context, page.size_bytes, page).await
+        view.reply_with_page(context, reserved, page.size_bytes, page).await
     }
 
     /// Lists one page of the keys whose value or lease differs between two revisions.
@@ -343,12 +350,15 @@ impl Service {
         request: Diff,
         consistency: Consistency,
     ) -> Result<Reply<DiffPage>, Error> {
-        let Diff { range, since, to, limit, is_large, keys_only } = request;
-        let size = self.page_size(&range, limit, is_large, !keys_only)?;
+        let Diff { range, since, to, limit, keys_only } = request;
+        validate::range(&range, self.limits())?;
+        limit.validate("keys")?;
         let mut view = self.scan(context, Permission::Read(&range), consistency).await?;
         let (from, to) = view.period(context, since, to).await?;
         view.narrow(from, to);
-        let read = move |store: &Store, range: &KeyRange| {
+        let reserved = self.reserve_page(context, limit, SMALL_DIFF_BYTES);
+        let size = PageSize { limit: reserved.max_items, values: !keys_only };
+        let read = move |store: &Keys, range: &KeyRange| {
             let differing =
                 store.diff(range, from, to)?.filter(|diff| !diff.as_ref().is_ok_and(KeyDiff::is_unchanged));
             let (diffs, more, size_bytes) = size.fill(differing, |diff| (diff, 0))?;
@@ -356,7 +366,7 @@ impl Service {
             is_complete.then_some(DiffPage { diffs, more, from, to, size_bytes }).ok_or(Compacted)
         };
         let page = view.read(context, from, view.scan_cost_bytes(), read).await?;
-        view.reply(context, page.size_bytes, page).await
+        view.reply_with_page(context, reserved, page.size_bytes, page).await
     }
 
     /// Returns the size and extent of the history. Any authenticated user may ask.
@@ -383,15 +393,12 @@ impl Service {
     ) -> Result<bool, Error> {
         let view = self.scan(context, Permission::Authenticated, Consistency::Linearizable).await?;
         let range = KeyRange::prefix(&prefix);
-        let auth = view.store.enabled_access();
+        let auth = view.keys.enabled_access();
         if replaced.is_none() && Permission::Undo(&range).check(context, auth).is_err() {
             self.0.authorizer.authorize_in(context, auth, Permission::Read(&range))?;
         }
-        let cost_bytes = replaced.map_or_else(|| scan_cost_bytes(&view.store, &range), |_| 0);
-        let fits = move |view: &View| match replaced {
-            Some(replaced) => view.store.can_undo_replace(&prefix, replaced),
-            None => view.store.can_undo_delete(&range),
-        };
+        let cost_bytes = replaced.map_or_else(|| view.keys.scan_cost_bytes(&range), |_| 0);
+        let fits = move |view: &View| view.can_undo(&prefix, replaced);
         let fits = view.answer(context, cost_bytes, fits, |_| 0).await?.value;
         // Deleting on a full disk evicts the history.
         let is_full = |blocker: &WriteBlocker| {
@@ -450,29 +457,12 @@ impl Service {
         }
         Ok(self.write(context, Command::Compact { revision, purge }).await?.header)
     }
-
-    /// Validates a request for a page of changes or diffs, and returns the limits of the page.
-    fn page_size(
-        &self,
-        range: &KeyRange,
-        limit: u32,
-        is_large: bool,
-        values: bool,
-    ) -> Result<PageSize, Error> {
-        validate::range(range, self.limits())?;
-        let limit = match limit {
-            0 if is_large && !self.lacks_memory() => MAX_LARGE_PAGE_CHANGES as usize,
-            _ => validate::list_limit(limit.into())? as usize,
-        };
-        Ok(PageSize { limit, max_bytes: MAX_LIST_BYTES, values })
-    }
 }
 
 /// The limits of a page of changes or diffs.
 #[derive(Clone, Copy, Debug)]
 struct PageSize {
     limit: usize,
-    max_bytes: usize,
     /// Whether values count.
     values: bool,
 }
@@ -492,7 +482,7 @@ impl PageSize {
             let bytes = DIFF_OVERHEAD_BYTES
                 + message_bytes
                 + if self.values { diff.size_bytes() } else { diff.key.len() };
-            if page.len() == self.limit || !page.is_empty() && size_bytes + bytes > self.max_bytes {
+            if page.len() == self.limit || !page.is_empty() && size_bytes + bytes > MAX_LIST_BYTES {
                 return Ok((page, true, size_bytes));
             }
             size_bytes += bytes;

@@ -3,16 +3,16 @@
 use bytes::Bytes;
 use lograft_admission::reservations::Work;
 use lograft_kv::{
-    Attachment, Command, Compare, CompareTarget, Effect, KeyRange, KeyValue, Op, OpEffect, Operand, Ordering,
-    Page, RequestId, Selection, StoredValue, Txn, TxnEffect,
+    Attachment, Command, Compare, CompareTarget, Effect, KeyRange, KeyValue, Metadata, Op, OpEffect, Operand,
+    Ordering, Page, RequestId, Selection, Txn, TxnEffect,
 };
 use lograft_node::Consistency;
 use lograft_node::config::limits::MAX_LIST_BYTES;
 use lograft_types::{LeaseId, Reason, Revision};
 
 use crate::access::authorizer::{Freshness, Permission};
-use crate::node_client::read::View;
-use crate::offload::{scan_cost_bytes, search};
+use crate::node_client::view::View;
+use crate::offload::search;
 use crate::{Error, Reply, RequestContext, Service, WriteOutcome, validate};
 
 /// The overhead of a key-value pair in a response, in addition to its key and value: revisions, lease and JSON field
@@ -101,9 +101,8 @@ impl Service {
         }
 
         let view = self.scan(context, permission, consistency).await?;
-        let cost_bytes =
-            if selection.is_plain_count() { 0 } else { scan_cost_bytes(&view.store, &view.range) };
-        view.answer(context, cost_bytes, move |view| view.store.page(&selection), page_bytes).await
+        let cost_bytes = if selection.is_plain_count() { 0 } else { view.keys.scan_cost_bytes(&view.range) };
+        view.answer(context, cost_bytes, move |view| view.keys.page(&selection), page_bytes).await
     }
 
     /// Stores a value, or keeps the present one if `value` is `None`. The write is durable on a majority when this
@@ -234,7 +233,7 @@ impl Service {
         }
         self.limit_result(&mut txn);
         let cost_bytes = if txn.names_its_keys() { 0 } else { usize::MAX };
-        let read = move |view: &View| view.store.read(view.user.as_deref(), &txn);
+        let read = move |view: &View| view.execute(&txn);
         let Reply { header, value } = view.answer(context, cost_bytes, read, effect_bytes).await?;
         if let Effect::Refused(refusal) = &value {
             return Err(self.refusal_error(refusal));
@@ -289,22 +288,22 @@ impl Service {
     ) -> Result<Option<Bytes>, Error> {
         // Authorize the whole range, not the shortened one, so that a denial does not reveal which keys exist.
         let view = self.try_view(context, Permission::Write(whole), Consistency::Linearizable).await;
-        let store = match view.map_err(Error::not_applied)? {
-            Ok(view) => view.store,
+        let view = match view.map_err(Error::not_applied)? {
+            Ok(view) => view,
             Err(denial) => return Err(self.0.authorizer.deny_write(context, denial, whole).await),
         };
         let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
-        let cost_bytes = scan_cost_bytes(&store, range);
+        let cost_bytes = view.keys.scan_cost_bytes(range);
         let range = range.clone();
         search(context, cost_bytes, move || {
             let mut size_bytes = 0;
-            let is_beyond = |(position, (key, stored)): &(usize, (&[u8], &StoredValue))| {
+            let is_beyond = |(position, (key, metadata)): &(usize, (&[u8], Metadata))| {
                 if returns_values {
-                    size_bytes += key.len() + stored.value().len() + PAIR_OVERHEAD_BYTES;
+                    size_bytes += key.len() + metadata.size_bytes as usize + PAIR_OVERHEAD_BYTES;
                 }
                 *position >= limit as usize || *position > 0 && size_bytes > MAX_LIST_BYTES
             };
-            store.range(&range).enumerate().find(is_beyond).map(|(_, (key, _))| Bytes::copy_from_slice(key))
+            view.metadata(&range).enumerate().find(is_beyond).map(|(_, (key, _))| Bytes::copy_from_slice(key))
         })
         .await
     }

@@ -17,8 +17,8 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use lograft_kv::{
-    Compacted, Compare, KeyRange, KeyValue, Op, OpEffect, Operand, Page, Selection, Sort, Store, Txn,
-    TxnEffect, Usage,
+    Compacted, Compare, KeyRange, KeyValue, Op, OpEffect, Operand, Page, Selection, Sort, Txn, TxnEffect,
+    Usage,
 };
 use lograft_node::Consistency;
 use lograft_node::config::limits::{KIB, LARGEST_KEY_BYTES, MIB};
@@ -26,6 +26,7 @@ use lograft_types::{Reason, Revision};
 
 use crate::access::authorizer::Permission;
 use crate::data::keys::PAIR_OVERHEAD_BYTES;
+use crate::node_client::view::keys::Keys;
 use crate::offload::{offload, search};
 use crate::stream::StreamPermission;
 use crate::stream::parked::Parked;
@@ -90,7 +91,7 @@ struct Cursor {
 }
 
 impl Cursor {
-    fn new(store: &Store, selection: Selection, revision: Revision) -> Result<Self, Compacted> {
+    fn new(store: &Keys, selection: Selection, revision: Revision) -> Result<Self, Compacted> {
         if selection.sort == Sort::Key {
             return Ok(Self { selection, revision, sorted: None, more: true });
         }
@@ -100,7 +101,7 @@ impl Cursor {
     }
 
     /// Returns the next chunk; an empty one at the end.
-    fn next(&mut self, store: &Store) -> Result<Vec<KeyValue>, Compacted> {
+    fn next(&mut self, store: &Keys) -> Result<Vec<KeyValue>, Compacted> {
         if self.is_done() {
             return Ok(Vec::new());
         }
@@ -149,7 +150,7 @@ impl Cursor {
     }
 
     /// The cost of the next chunk. With a filter or in the past, it may visit any number of keys that it omits.
-    fn cost_bytes(&self, store: &Store) -> usize {
+    fn cost_bytes(&self, store: &Keys) -> usize {
         if self.selection.has_bounds() || self.revision < store.revision() { usize::MAX } else { 0 }
     }
 
@@ -184,7 +185,7 @@ struct Scanner {
     /// The chunks that follow the cursor.
     kept: Parked<VecDeque<KeptChunk>>,
     /// Shared by the scans of one transaction.
-    view: Parked<Store>,
+    view: Parked<Keys>,
 }
 
 impl Scanner {
@@ -226,7 +227,7 @@ impl Scanner {
         Some(chunk)
     }
 
-    fn park(&self, store: Store) {
+    fn park(&self, store: Keys) {
         // A view keeps replaced values alive.
         if !self.service.lacks_memory() {
             self.view.put(store);
@@ -260,7 +261,7 @@ fn response_bytes(pairs: &[KeyValue]) -> usize {
 
 /// Executes the operations of a read-only transaction on one view.
 struct Reader {
-    store: Store,
+    store: Keys,
     counts: RecentCounts,
     measure: Measure,
     /// Dangles once the request has been dropped.
@@ -377,13 +378,13 @@ impl Reader {
 }
 
 /// An upper bound on the keys that a transaction visits.
-fn visited_keys(store: &Store, txn: &Txn) -> u64 {
-    let scan = |range: &KeyRange, compares_values: bool| {
-        let Usage { keys, bytes } = store.usage(range);
+fn visited_keys(store: &Keys, txn: &Txn) -> u64 {
+    let visits = |Usage { keys, bytes }, compares_values: bool| {
         keys + if compares_values { bytes / COMPARED_BYTES } else { 0 }
     };
+    let scan = |range: &KeyRange, compares_values| visits(store.usage(range), compares_values);
     let compare =
-        |compare: &Compare| scan(&compare.keys.range(), matches!(compare.operand, Operand::Value(_)));
+        |compare: &Compare| visits(store.compared(compare), matches!(compare.operand, Operand::Value(_)));
     let read = |operation: &Op| match operation {
         Op::List(list) if list.revision.is_some_and(|revision| revision < store.revision()) => {
             scan(&list.range, list.sort == Sort::Value) + store.tombstones_in(&list.range)
@@ -420,12 +421,12 @@ impl Service {
         let memory_bytes = validate::txn(&mut txn, self.limits())?;
         context.reservation.cover_body(memory_bytes)?;
         let mut view = self.scan(context, Permission::Txn(&txn), consistency).await?;
-        let cost_bytes = usize::try_from(visited_keys(&view.store, &txn) * VISIT_BYTES).unwrap_or(usize::MAX);
+        let cost_bytes = usize::try_from(visited_keys(&view.keys, &txn) * VISIT_BYTES).unwrap_or(usize::MAX);
         let alive = Arc::new(());
         let request = Arc::downgrade(&alive);
         let share_bytes = self.0.buffer_sizes.sort_bytes;
         let mut reader = Reader {
-            store: view.store.clone(),
+            store: view.keys.clone(),
             counts: self.0.counts.clone(),
             measure,
             request,
@@ -481,7 +482,7 @@ mod tests {
     #[test]
     fn a_read_stops_once_its_request_is_dropped() {
         let read = |request| {
-            let store = Store::new();
+            let store = Keys::all(&lograft_kv::Store::new());
             let measure = KeyValue::size_bytes;
             let mut reader = Reader {
                 store,

@@ -14,7 +14,7 @@ use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use lograft_admission::tenants::PoolPermit;
 use lograft_kv::{
     Annotation, Attachment, Command, Compacted, Compare, CompareTarget, DeleteCause, Effect, KeyDiff,
-    KeyRange, Op, OpEffect, Operand, Ordering, Privilege, Store, StoredValue, Txn, Usage, Version,
+    KeyRange, Op, OpEffect, Operand, Ordering, Privilege, StoredValue, Txn, Usage, Version,
 };
 use lograft_node::config::limits::MIB;
 use lograft_node::{Consistency, Header};
@@ -25,7 +25,8 @@ use tokio::time::sleep;
 use crate::access::authorizer::Permission;
 use crate::data::history::Since;
 use crate::data::keys::PAIR_OVERHEAD_BYTES;
-use crate::node_client::read::View;
+use crate::node_client::view::View;
+use crate::node_client::view::keys::Keys;
 use crate::stream::StreamPermission;
 use crate::stream::parked::Parked;
 use crate::{Error, RequestContext, Service, WriteOutcome, validate};
@@ -169,14 +170,14 @@ impl Plan {
     /// Returns a step for each key that the period changed and that does not have its earlier state, in key order.
     fn steps<'a>(
         &'a self,
-        store: &'a Store,
+        store: &'a Keys,
         range: &KeyRange,
     ) -> Result<impl Iterator<Item = Result<Step, Compacted>> + use<'a>, Compacted> {
         let diffs = store.diff(range, self.from, self.to)?;
         Ok(diffs.filter_map(|diff| diff.and_then(|diff| self.step(store, diff)).transpose()))
     }
 
-    fn step(&self, store: &Store, diff: KeyDiff) -> Result<Option<Step>, Compacted> {
+    fn step(&self, store: &Keys, diff: KeyDiff) -> Result<Option<Step>, Compacted> {
         if diff.is_unchanged() {
             return Ok(None);
         }
@@ -209,7 +210,7 @@ impl Plan {
     }
 
     /// Returns the action for a key that a lease keeps from returning to its earlier state; `None` if none does.
-    fn lease_obstacle(&self, store: &Store, KeyDiff { key, before, after }: &KeyDiff) -> Option<UndoAction> {
+    fn lease_obstacle(&self, store: &Keys, KeyDiff { key, before, after }: &KeyDiff) -> Option<UndoAction> {
         let Some(earlier) = before.as_ref().map(Version::metadata) else {
             let is_leased = after.as_ref().is_some_and(|now| now.metadata().lease != LeaseId::NONE);
             return is_leased.then_some(UndoAction::SkipLeased);
@@ -244,13 +245,13 @@ impl Plan {
 
     /// Whether the lease of a version that was written at `mod_revision` no longer exists for the user. A lease with
     /// the same id that was granted since is another lease.
-    fn is_expired(&self, store: &Store, lease: LeaseId, mod_revision: Revision) -> bool {
+    fn is_expired(&self, store: &Keys, lease: LeaseId, mod_revision: Revision) -> bool {
         let found = store.lease_for(self.user.as_deref(), lease);
         lease != LeaseId::NONE && found.is_none_or(|found| found.granted_revision >= mod_revision)
     }
 
     /// Checks that the history has everything that the plan needs.
-    fn check(&self, store: &Store, range: &KeyRange) -> Result<Summary, Compacted> {
+    fn check(&self, store: &Keys, range: &KeyRange) -> Result<Summary, Compacted> {
         let mut summary = Summary::default();
         let mut size = TxnSize::default();
         let auth = store.enabled_access().zip(self.user.as_deref());
@@ -282,7 +283,7 @@ impl Plan {
     /// Returns the steps of the next response: the writes of one transaction, or a limited number of skipped keys.
     fn next_steps(
         &self,
-        store: &Store,
+        store: &Keys,
         range: &KeyRange,
         pass: Pass,
         limit: TxnSize,
@@ -376,17 +377,17 @@ impl Service {
         let mut view = self.view(context, Permission::Read(&range), Consistency::Linearizable).await?;
         let (from, to) = view.period(context, since, to).await?;
         view.narrow(from, to);
-        let plan = Plan { from, to, user: view.user.as_deref().map(Arc::from), is_single_key };
+        let plan = Plan { from, to, user: view.user().map(Arc::from), is_single_key };
         let checked = plan.clone();
         let Summary { total_keys, actions, is_split, replaced, first_replaced, forbidden } = view
             .read(context, from, view.scan_cost_bytes(), move |store, range| checked.check(store, range))
             .await?;
         if let Some(key) = forbidden {
-            let auth = view.store.enabled_access();
+            let auth = view.keys.enabled_access();
             self.0.authorizer.authorize_in(context, auth, Permission::Undo(&KeyRange::only(&key)))?;
         }
         let is_atomic = !is_split;
-        let is_irreversible = first_replaced.is_some_and(|key| !view.store.can_undo_replace(&key, replaced));
+        let is_irreversible = first_replaced.is_some_and(|key| !view.can_undo(&key, Some(replaced)));
         let skips_leased_keys = actions
             .iter()
             .any(|action| matches!(action, UndoAction::SkipLeased | UndoAction::SkipDeadlineLost));
@@ -468,7 +469,7 @@ impl Run {
             let context = self.context.next_step();
             let plan = self.plan.clone();
             let limit = if self.progress.is_atomic && pass != SKIPS { ATOMIC } else { BATCH };
-            let read = move |store: &Store, range: &KeyRange| plan.next_steps(store, range, pass, limit);
+            let read = move |store: &Keys, range: &KeyRange| plan.next_steps(store, range, pass, limit);
             let steps = view.read(&context, self.plan.from, view.scan_cost_bytes(), read).await;
             let mut steps = steps.map_err(|error| self.interrupted(error))?;
             self.view.put((view, slot));
@@ -497,8 +498,9 @@ impl Run {
     /// Returns the view of the remaining range. If the client has paused, it is a new one with the undo's own writes.
     async fn take_view(&self) -> Result<(View, PoolPermit), Error> {
         let range = self.remaining.clone();
-        if let Some((view, slot)) = self.view.take() {
-            return Ok((View { range, ..view }, slot));
+        if let Some((mut view, slot)) = self.view.take() {
+            view.range = range;
+            return Ok((view, slot));
         }
         // An undo that has begun waits for as long as it takes.
         let slot = loop {
@@ -537,7 +539,7 @@ impl Run {
                 Err(error) if error.reason == Reason::LeaseExpired => {
                     let permission = Permission::Read(&self.range);
                     let store =
-                        self.service.view(&context, permission, Consistency::Linearizable).await?.store;
+                        self.service.view(&context, permission, Consistency::Linearizable).await?.keys;
                     let is_expired =
                         |old: &StoredValue| self.plan.is_expired(&store, old.lease(), old.mod_revision);
                     let expired: Vec<_> = writes

@@ -10,70 +10,21 @@ use bytes::Bytes;
 use lograft_actor::RequestOptions;
 use lograft_actor::change_feed::{Subscription, WakeGroup};
 use lograft_admission::reservations::Work;
-use lograft_admission::tenants::PoolPermit;
 use lograft_kv::{Access, CompareTarget, KeyRange, KeyValue, Page, Selection, Store, Watcher};
-use lograft_node::{ClientRequest, ClientResponse, Consistency, Header, RequestError, ResponseBody};
+use lograft_node::{ClientRequest, ClientResponse, Consistency, RequestError, ResponseBody};
 use tokio::time::sleep;
 
 use super::NodeClient;
+use super::view::View;
+use super::view::keys::Keys;
 use crate::access::authorizer::Permission;
 use crate::access::principal::Denial;
 use crate::cluster::scrub::ForScrub;
 use crate::data::keys::page_bytes;
-use crate::offload::search;
 use crate::{Error, Reason, Reply, RequestContext, Service};
 
 /// The pause before a stream retries reading the store of a busy node.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-
-/// A copy-on-write clone of the store, in which the caller has the permission that the read has named.
-///
-/// It keeps alive the values that later writes replace, so it should not outlast the work on it.
-#[derive(Debug)]
-pub(crate) struct View {
-    pub(crate) header: Header,
-    pub(crate) store: Store,
-    /// The caller; `None` if auth is disabled.
-    pub(crate) user: Option<String>,
-    /// The range of a [`Permission::Read`], or else all keys.
-    pub(crate) range: KeyRange,
-    /// The turn of a [scan](Service::scan).
-    pub(crate) work: Option<PoolPermit>,
-}
-
-impl View {
-    /// Computes the result, on another thread if its cost is high, and then [replies](Self::reply) with it.
-    pub(crate) async fn answer<T: Send + 'static>(
-        self,
-        context: &RequestContext,
-        cost_bytes: usize,
-        read: impl FnOnce(&Self) -> T + Send + 'static,
-        size_bytes: impl FnOnce(&T) -> usize,
-    ) -> Result<Reply<T>, Error> {
-        let header = self.header;
-        let (value, _work) = search(context, cost_bytes, move || (read(&self), self.into_turn())).await?;
-        context.reserve_response(size_bytes(&value)).await?;
-        Ok(Reply { header, value })
-    }
-
-    /// Releases the store, and then waits for the memory of the response.
-    pub(crate) async fn reply<T>(
-        self,
-        context: &RequestContext,
-        size_bytes: usize,
-        value: T,
-    ) -> Result<Reply<T>, Error> {
-        let header = self.header;
-        let _work = self.into_turn();
-        context.reserve_response(size_bytes).await?;
-        Ok(Reply { header, value })
-    }
-
-    /// A scan keeps its turn until its response is reserved, which bounds the results that wait for memory.
-    fn into_turn(self) -> Option<PoolPermit> {
-        self.work
-    }
-}
 
 impl Service {
     /// Reads one key.
@@ -134,7 +85,9 @@ impl Service {
     ) -> Result<View, Error> {
         self.deny_unauthenticated(context)?;
         let work = Some(context.reservation.reserve_work(Work::Read, context.deadline).await?);
-        Ok(View { work, ..self.view(context, permission, consistency).await? })
+        let mut view = self.view(context, permission, consistency).await?;
+        view.work = work;
+        Ok(view)
     }
 
     /// Returns a view for one step of an operation. It does not count as traffic, and a denial is left to the caller.
@@ -148,24 +101,20 @@ impl Service {
         let ClientResponse { header, body, .. } =
             self.0.node.request(context, request, first_keys(permission)).await?;
         let ResponseBody::Viewed(store) = body else { return Err(Error::unexpected_response()) };
-
-        let user = permission.check(context, store.enabled_access()).map(|user| user.map(str::to_owned));
-        let range =
-            if let Permission::Read(range) = permission { range.clone() } else { KeyRange::default() };
-        Ok(user.map(|user| View { header, store: *store, user, range, work: None }))
+        Ok(View::open(context, permission, header, *store))
     }
 
-    /// Returns the local store, for a stream of `ranges` to continue with. Waits while the node is overloaded or is
+    /// Returns the local keys of `ranges`, for a stream to continue with. Waits while the node is overloaded or is
     /// loading a snapshot.
     pub(crate) async fn await_view(
         &self,
         context: &RequestContext,
         ranges: &[KeyRange],
-    ) -> Result<Store, Error> {
+    ) -> Result<Keys, Error> {
         let permission = Permission::ReadEach(ranges);
         loop {
             match self.try_view(&context.next_step(), permission, Consistency::Serializable).await {
-                Ok(Ok(view)) => return Ok(view.store),
+                Ok(Ok(view)) => return Ok(view.keys),
                 Ok(Err(_)) => return Err(self.0.authorizer.confirm_denial(context, permission).await),
                 Err(error) if error.reason == Reason::ShuttingDown => return Err(error),
                 Err(_) => sleep(RETRY_PAUSE).await,

@@ -12,7 +12,7 @@ use lograft_types::{LeaseId, MAX_APPLIED_KEYS, Reason, quote};
 
 use super::validator::Validator;
 use crate::Error;
-use crate::node_client::read::View;
+use crate::node_client::view::View;
 
 /// Why a document does not fit. Nothing in it quotes a value.
 #[derive(Debug, PartialEq, Eq)]
@@ -49,7 +49,7 @@ impl Validators {
         for schema in written.chain(set) {
             let validator = self.compiled(schema)?;
             let is_changed = |folder: &[u8]| {
-                Some(schema) == set || !after.is_unchanged(&range(folder), view.store.revision())
+                Some(schema) == set || !after.is_unchanged(&range(folder), view.keys.revision())
             };
             let own = schema.prefix.as_bytes();
             for folder in [Ok(own)].into_iter().chain(folders(after, schema.overrides.as_bytes())) {
@@ -156,7 +156,7 @@ fn describe(view: &View, after: &Store, schema: &Schema, folder: &[u8], violatio
     let may_read = view.may_read(schema.prefix.as_bytes()) && view.may_read(folder);
     let why = if may_read && !demand.is_empty() {
         format!("{} does not fit the schema of {prefix}: {demand} ({rule})", quote(&key))
-    } else if may_read || after.last_changed(&key) > view.store.revision() {
+    } else if may_read || after.last_changed(&key) > view.keys.revision() {
         format!("{} does not fit the schema of {prefix}: {rule}", quote(&key))
     } else {
         format!(

@@ -63,7 +63,7 @@ impl Service {
         let help = "A role's current usage of each resource that has a quota.";
         let usages = scrape.gauges("lograft_role_used", help, &labels);
         let quotas = scrape.gauges("lograft_role_quota", "A role's quota for each resource.", &labels);
-        for (role, quota, used) in self.quota_usage(&view.store).take(MAX_ROLES) {
+        for (role, quota, used) in self.quota_usage(&view).take(MAX_ROLES) {
             for ((resource, quota), (_, used)) in quota.parts().into_iter().zip(used.parts()) {
                 if quota > 0 {
                     let labels = [&role.replace(char::is_control, "?"), resource];

@@ -9,7 +9,7 @@ use lograft_types::Reason;
 
 use super::{compacted, lagging, size_bytes};
 use crate::access::authorizer::{Freshness, Permission};
-use crate::offload::{KEY_BYTES, Slot, is_large, offload, past_cost_bytes};
+use crate::offload::{KEY_BYTES, Slot, is_large, offload};
 use crate::{Error, RequestContext, ResponsePermit, Service};
 
 /// The fixed cost of polling for changes and sending a batch, as an equivalent number of response bytes.
@@ -134,21 +134,14 @@ impl Watch {
         let view = async || self.service.await_view(&self.context, self.subscription.watcher.ranges()).await;
         let mut store = view().await?;
         let mut slot = None;
-        if is_large(past_cost_bytes(&store, self.subscription.watcher.range())) {
+        if is_large(store.past_cost_bytes(self.subscription.watcher.range())) {
             // The view keeps old values in memory, so drop it while waiting for a worker thread.
             drop(store);
             slot = Some(Slot::acquire(self.subscription.tenant()).await);
             store = view().await?;
         }
         let mut watcher = self.subscription.watcher.clone();
-        let read = move || {
-            let batch = match watcher.read(&store, batch_bytes) {
-                HistoryRead::ChangeBatch(batch) => Some(batch),
-                HistoryRead::Behind => watcher.catch_up(&store, batch_bytes),
-                HistoryRead::Nothing | HistoryRead::Early(_) | HistoryRead::Unfinished => None,
-            };
-            (batch, watcher, store)
-        };
+        let read = move || (store.next_changes(&mut watcher, batch_bytes), watcher, store);
         let (batch, watcher, store) = match slot {
             Some(slot) => slot.run(read).await,
             None => read(),

@@ -4,7 +4,7 @@
 //! refused. Only a transaction returns keys and values. What it will return is estimated from the local store.
 
 use lograft_admission::reservations::SMALL_BYTES;
-use lograft_kv::{Command, Effect, KeyRange, Op, Store, Txn, Usage};
+use lograft_kv::{Command, Effect, KeyRange, Op, Txn, Usage};
 use lograft_node::{Consistency, Limits};
 use lograft_runtime::tasks::spawn;
 use lograft_types::Reason;
@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::access::authorizer::Permission;
 use crate::data::keys::{PAIR_OVERHEAD_BYTES, effect_bytes};
+use crate::node_client::view::keys::Keys;
 use crate::{Error, RequestContext, ResponsePermit, Service, WriteOutcome};
 
 /// The store may change before a transaction is applied, so it reserves at least this fraction of its worst case.
@@ -54,9 +55,9 @@ impl Service {
         txn: &Txn,
         worst_bytes: usize,
     ) -> Result<ResultMemory, Error> {
-        let bytes = match self.try_view(context, Permission::Authenticated, Consistency::Serializable).await {
-            Ok(Ok(view)) => result_bytes(txn, Some(&view.store), self.limits()),
-            // The local store cannot be read while a snapshot is loading.
+        let bytes = match self.try_view(context, Permission::Txn(txn), Consistency::Serializable).await {
+            Ok(Ok(view)) => result_bytes(txn, Some(&view.keys), self.limits()),
+            // The local store cannot be read while a snapshot is loading, and its permissions may be stale.
             Ok(Err(_)) | Err(_) => worst_bytes,
         };
         let bytes = bytes.clamp(worst_bytes / WORST_CASE_DIVISOR, worst_bytes);
@@ -112,7 +113,7 @@ impl Drop for ResultMemory {
 }
 
 /// An upper bound on the memory of the pairs that a transaction would return from `store`, or else from any store.
-fn result_bytes(txn: &Txn, store: Option<&Store>, limits: &Limits) -> usize {
+fn result_bytes(txn: &Txn, store: Option<&Keys>, limits: &Limits) -> usize {
     let pairs_bytes = |range: &KeyRange, max_pairs: u32, max_value_bytes: usize| {
         let usage = match store {
             Some(store) => store.usage(range),

@@ -188,7 +188,7 @@ fn supervisor(
         actor,
         dialer: Dialer::default(),
         files,
-        feed: None,
+        writes: None,
         reader,
         handshake_info: testing::local_handshake_info(),
         silence: TIMEOUT,

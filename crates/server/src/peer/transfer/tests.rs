@@ -175,7 +175,7 @@ impl Bench {
             dialer: Dialer::default(),
             actor: actor.clone(),
             files: SnapshotFiles::new(data.path(), CLUSTER),
-            feed: None,
+            writes: None,
             transfers: transfers_wanted,
         };
         let snapshot_sender = tokio::spawn(snapshot_sender.run());

@@ -8,10 +8,12 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use lograft_kv::{Compacted, KeyRange, RangeCount, Selection, Store};
+use lograft_kv::{Compacted, KeyRange, RangeCount, Selection};
 use lograft_node::config::limits::KIB;
 use lograft_os::sync::lock;
 use lograft_types::Revision;
+
+use crate::node_client::view::keys::Keys;
 
 /// How many counts are cached, and so about how many concurrent lists benefit.
 const MAX_COUNTS: usize = 256;
@@ -27,7 +29,7 @@ impl RecentCounts {
     /// Returns the number of keys in a selection's range at a revision. Caches it if more pages may follow.
     pub(super) fn count(
         &self,
-        store: &Store,
+        store: &Keys,
         selection: &Selection,
         revision: Revision,
     ) -> Result<u64, Compacted> {
@@ -68,7 +70,7 @@ impl RecentCounts {
 
 #[cfg(test)]
 mod tests {
-    use lograft_kv::Command;
+    use lograft_kv::{Command, Store};
 
     use super::*;
 
@@ -109,8 +111,11 @@ mod tests {
             let counts = RecentCounts::default();
             for number in 0..50 {
                 let page = page(key(20 * number));
-                assert_eq!(counts.count(&store, &page, revision), Ok(500 - 10 * number));
-                assert_eq!(counts.count(&store, &page, store.revision()), Ok(store.usage(&page.range).keys));
+                assert_eq!(counts.count(&Keys::all(&store), &page, revision), Ok(500 - 10 * number));
+                assert_eq!(
+                    counts.count(&Keys::all(&store), &page, store.revision()),
+                    Ok(store.usage(&page.range).keys)
+                );
                 // Overwrite, create, delete and recreate.
                 let at = (400 + number * stride) % 1000;
                 apply(
@@ -119,7 +124,7 @@ mod tests {
                 );
             }
             apply(&mut store, [Command::Compact { revision: revision.next(), purge: false }]);
-            assert_eq!(counts.count(&store, &page(key(20)), revision), Err(Compacted));
+            assert_eq!(counts.count(&Keys::all(&store), &page(key(20)), revision), Err(Compacted));
         }
     }
 
@@ -133,15 +138,15 @@ mod tests {
         for (start, keys) in [(0, 9000), (20, 8000), (60, 7000)] {
             counts.insert(&page(key(start)).range, revision, keys);
         }
-        assert_eq!(counts.count(&store, &page(key(40)), revision), Ok(7990));
-        assert_eq!(counts.count(&store, &page(key(900)), revision), Ok(50));
+        assert_eq!(counts.count(&Keys::all(&store), &page(key(40)), revision), Ok(7990));
+        assert_eq!(counts.count(&Keys::all(&store), &page(key(900)), revision), Ok(50));
     }
 
     #[test]
     fn the_cache_is_bounded_and_omits_last_pages_and_long_bounds() {
         let store = filled();
         let counts = RecentCounts::default();
-        let count = |start: Bytes| counts.count(&store, &page(start), store.revision()).unwrap();
+        let count = |start: Bytes| counts.count(&Keys::all(&store), &page(start), store.revision()).unwrap();
         assert_eq!(count(key(980)), 10);
         assert_eq!(count(vec![0_u8; MAX_RANGE_BYTES + 1].into()), 500);
         assert!(lock(&counts.0).is_empty());
