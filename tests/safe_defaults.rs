@@ -143,17 +143,14 @@ async fn a_nested_list_of_large_values_is_completed_up_to_its_limit() {
 }
 
 #[tokio::test]
-async fn a_transaction_fails_if_a_list_cannot_be_completed() {
+async fn a_list_without_a_limit_is_complete_between_writes_and_in_any_order() {
     let cluster = Cluster::start(1).await;
     let node = &cluster.nodes[0];
     fill(node, "q/", MANY, "v").await;
     let sorted = json!({"success": [{"list": {"prefix": "q/", "sort": "MOD_REVISION"}}]}).to_string();
-    for (input, outcome) in
-        [("\nput q/y v\nget --prefix q/\nput q/z v", "was applied"), (&sorted, "changed nothing")]
-    {
+    for (input, keys) in [("\nput q/y v\nget --prefix q/\nput q/z v", MANY + 1), (&sorted, MANY + 2)] {
         let (code, output, errors) = txn(node, "simple", input);
-        assert!(code == ERROR && errors.contains(outcome), "{input:?}: {code}: {errors}");
-        assert!(output.contains("q/0000"), "the first page is printed");
+        assert_eq!((code, output.matches("q/").count()), (0, keys), "{input:?}: {errors}");
     }
 }
 

@@ -66,3 +66,30 @@ async fn every_operation_is_answered_through_every_node() {
     let refused = cluster.nodes[0].kv().txn(twice).await.expect_err("a key would change twice");
     assert_eq!((refused.code(), refused.message().contains("twice")), (Code::InvalidArgument, true));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_list_without_a_limit_is_complete_or_the_transaction_changes_nothing() {
+    let cluster = Cluster::start(1, &[]).await;
+    let client = lograft::client::Client::from(cluster.lograft());
+    let take_all = async |prefix: &str| {
+        let list = op(v1::op::Op::List(v1::ListRequest { prefix: prefix.into(), ..Default::default() }));
+        let delete = v1::DeleteRangeRequest { prefix: prefix.into(), ..Default::default() };
+        let success = vec![list, op(v1::op::Op::DeleteRange(delete))];
+        client.raw().txn(v1::TxnRequest { success, ..Default::default() }).await
+    };
+    for (prefix, value) in [("small/", vec![b'v'; 10]), ("large/", vec![b'v'; 30_000])] {
+        for batch in 0..30 {
+            let keys = (0..50).map(|number| format!("{prefix}{batch}/{number}"));
+            keys.fold(client.txn(), |txn, key| txn.set(key, &value)).await.unwrap();
+        }
+    }
+
+    let result = take_all("small/").await.unwrap().results.remove(0).result;
+    let Some(v1::op_result::Result::List(page)) = result else { panic!("{result:?}") };
+    assert_eq!((page.kvs.len(), page.more, client.count("small/").await), (1500, false, Ok(0)));
+    let error = take_all("large/").await.unwrap_err();
+    assert_eq!(
+        (error.outcome(), client.count("large/").await),
+        (lograft::client::Outcome::NotApplied, Ok(1500))
+    );
+}

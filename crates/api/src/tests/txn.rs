@@ -131,7 +131,7 @@ async fn a_read_only_transaction_skips_the_log_and_is_serializable_only_if_every
 
 #[tokio::test]
 async fn the_lists_of_a_transaction_share_one_page_limit() {
-    let list = r#"{"list":{}}"#;
+    let list = r#"{"list":{"limit":10}}"#;
     let txn =
         written(&format!(r#"{{"success":[{list},{list}],"failure":[{{"delete":{{"key":"a"}}}}]}}"#)).await;
     let sizes = txn.success.iter().map(|operation| match operation {

@@ -1,7 +1,7 @@
 //! Transactions.
 
 use lograft_kv::{
-    Compare, CompareTarget, KeyRange, KeyValue, Op, OpEffect, Operand, Ordering, Txn, TxnEffect,
+    Compare, CompareTarget, KeyRange, KeyValue, Op, OpEffect, Operand, Ordering, Selection, Txn, TxnEffect,
 };
 use lograft_node::Limits;
 use lograft_proto::v1;
@@ -16,11 +16,16 @@ impl Call {
         let request_id = request_id(std::mem::take(&mut txn.request_id), txn.issued_revision);
         let message = std::mem::take(&mut txn.message);
         let if_lease = txn.if_lease.take().map(LeaseId::new);
-        let mut converter = Converter { limits: self.limits(), only_serializable: None };
+        let mut converter =
+            Converter { limits: self.limits(), only_serializable: None, has_complete_list: false };
         let txn = Txn { if_lease, ..converter.txn(txn)? };
         let consistency = consistency(converter.only_serializable == Some(true));
-        let Reply { header: reply_header, value } =
+        let with_lists = converter.has_complete_list.then(|| txn.clone());
+        let Reply { header: reply_header, mut value } =
             self.service().txn_with_message(&self.context, txn, message, request_id, consistency).await?;
+        if let Some(txn) = &with_lists {
+            omit_range_counts(txn, &mut value);
+        }
         Ok(self
             .offload(value.size_bytes(), move || v1::TxnResponse {
                 header: header(reply_header),
@@ -35,6 +40,7 @@ struct Converter<'a> {
     limits: &'a Limits,
     /// Whether all reads so far are serializable; `None` before the first.
     only_serializable: Option<bool>,
+    has_complete_list: bool,
 }
 
 impl Converter<'_> {
@@ -87,7 +93,19 @@ impl Converter<'_> {
             Some(Wire::List(list)) => {
                 check_no_revision(list.revision)?;
                 self.note_read(list.serializable);
-                Op::List(kv::selection(list, self.limits)?)
+                let selection = kv::selection(list, self.limits)?;
+                if selection.limit > 0 || selection.count_only {
+                    Op::List(selection)
+                } else {
+                    self.has_complete_list = true;
+                    // There is no next page: the transaction may delete the keys that it has listed.
+                    Op::List(Selection {
+                        limit: u32::MAX,
+                        max_bytes: usize::MAX,
+                        is_complete: true,
+                        ..selection
+                    })
+                }
             }
             Some(Wire::Txn(inner)) => Op::Txn(self.txn(inner)?),
             None => {
@@ -165,6 +183,18 @@ fn check_no_revision(revision: u64) -> Result<(), Error> {
         ));
     }
     Ok(())
+}
+
+/// A complete list counts its range, whatever its filters, as etcd does. This API has a count only with `count_only`.
+fn omit_range_counts(txn: &Txn, effect: &mut TxnEffect) {
+    let branch = if effect.succeeded { &txn.success } else { &txn.failure };
+    for (operation, effect) in branch.iter().zip(&mut effect.effects) {
+        match (operation, effect) {
+            (Op::List(selection), OpEffect::Listed(page)) if selection.is_complete => page.count = None,
+            (Op::Txn(inner), OpEffect::Txn(effect)) => omit_range_counts(inner, effect),
+            _ => {}
+        }
+    }
 }
 
 fn results(effect: TxnEffect) -> v1::TxnResponse {

@@ -1,4 +1,5 @@
-//! Completes the lists in a transaction's response, which the server cuts off after one page.
+//! Completes the lists in a transaction's response, which the server cuts off after 3 MiB if they have a limit. A
+//! member of release 0.7 also cuts off those without one.
 //!
 //! The other pages are read from the history. A transaction has one revision, so the history has the state before all
 //! of its writes and the state after them. A list between two writes to its own keys has seen neither.
