@@ -50,7 +50,7 @@ const OMITTED_IF_DEFAULT: Fields = &[
     ("TimeToLiveResponse", &["more"]),
     ("ListedTtl", &["lease"]),
     ("LeaseInfo", &["owner", "name", "granted_s"]),
-    ("StatusResponse", &["leader_id", "others", "write_blockers", "incidents"]),
+    ("StatusResponse", &["leader_id", "others", "write_blockers", "incidents", "set_aside"]),
     ("OtherMember", &["error"]),
     ("Role", &["ranges"]),
     ("ShowAuthResponse", &["users_with_password", "rate_limits", "rules"]),

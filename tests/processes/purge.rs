@@ -78,3 +78,24 @@ async fn a_compaction_through_etcds_api_replaces_no_file_and_can_be_followed_by_
     node.set("later", "write").await.expect("a write");
     until("there is a spare snapshot", async || node.logged("wrote a snapshot").len() == 3).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_compaction_fails_for_as_long_as_any_member_has_a_copy_that_was_set_aside() {
+    let cluster = Cluster::start(2).await;
+    let revision = store_by_mistake(&cluster).await;
+    let compact = || run(&["compact", "--yes", "--endpoints", &cluster.nodes[0].endpoint()]);
+    for node in &cluster.nodes {
+        for name in ["replaced-7", "before-recovery-7", "before-conversion", "snap.etcd"] {
+            let copy = node.data_dir.join(name);
+            fs::create_dir(&copy).expect("a directory");
+            let (code, _, errors) = compact();
+            assert!(code != 0 && errors.contains(&format!("{} has set aside", node.name)), "{errors}");
+            assert!(errors.contains(copy.to_str().expect("text")), "{errors}");
+            fs::remove_dir(copy).expect("the copy is still there");
+        }
+    }
+
+    let status = cluster.lograft().history_status().await.expect("a status");
+    assert_eq!(status.purged_revision, revision);
+    assert_eq!(compact().0, 0);
+}

@@ -66,6 +66,7 @@ pub const fn code(error: &Error) -> Code {
         | Reason::PermissionNotGranted
         | Reason::AuthDisabled
         | Reason::MemberChangeRejected
+        | Reason::PurgeIncomplete
         | Reason::TransferFailed => Code::FailedPrecondition,
         Reason::Compacted | Reason::FutureRevision => Code::OutOfRange,
         Reason::AuthStateFull

@@ -177,6 +177,7 @@ fn equivalent(error: &Error) -> Option<(Code, &'static str)> {
         | Reason::TokenExists
         | Reason::AuthStateFull
         | Reason::MemberChangeRejected
+        | Reason::PurgeIncomplete
         | Reason::TransferFailed
         | Reason::TooManyWatches
         | Reason::TooManyConnections

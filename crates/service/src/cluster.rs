@@ -32,7 +32,7 @@ use crate::access::authorizer::{Freshness, Permission};
 use crate::access::management;
 use crate::audit::AuditEvent;
 use crate::node_client::Control;
-use crate::{Error, MemoryUsage, Reply, RequestContext, Service, quote, validate};
+use crate::{Error, Leftovers, MemoryUsage, Reply, RequestContext, Service, quote, validate};
 
 /// The approximate size of one member's entry in a response.
 const MEMBER_BYTES: usize = 400;
@@ -64,6 +64,20 @@ pub trait Environment: Debug + Send + Sync {
     /// Whether the node's own TLS files show that no client can connect, or that its peer certificate is revoked.
     fn has_unusable_certificate(&self) -> bool {
         false
+    }
+
+    /// Returns the paths of the copies of its data that this node has set aside.
+    fn set_aside(&self) -> BoxFuture<'static, Vec<String>> {
+        Box::pin(async { Vec::new() })
+    }
+
+    /// Asks `member` what keeps discarded values in its files. Fails like [`Self::probe`].
+    fn leftovers(
+        &self,
+        _own: Header,
+        _member: MemberStatus,
+    ) -> BoxFuture<'static, Result<Leftovers, String>> {
+        Box::pin(async { Ok(Leftovers::default()) })
     }
 
     /// Asks `member` for its reasons to reject forwarded writes; an empty list means that it accepts them. `own`

@@ -5,5 +5,6 @@ pub(crate) mod browse;
 pub(crate) mod history;
 pub(crate) mod keys;
 pub(crate) mod page;
+pub(crate) mod purge;
 pub(crate) mod range;
 pub(crate) mod undo;

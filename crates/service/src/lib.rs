@@ -75,6 +75,7 @@ pub use data::browse::{Largest, Lock, LockClient, Matches, Tree, TreeQuery};
 pub use data::history::{Changes, ChangesPage, ChangesToken, Diff, DiffPage, Since};
 pub use data::keys::{DeleteRange, RangeDeleted, WriteOptions};
 pub use data::page::PageLimit;
+pub use data::purge::Leftovers;
 pub use data::range::{Measure, Read, Scan};
 pub use data::undo::{Undo, UndoAction, UndoKey, UndoProgress};
 pub use error::{Detail, Error, WriteOutcome};

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use lograft_os::{HostOs, Os, ReadFile};
 
+use crate::set_aside::ETCD_SEGMENT_SUFFIX;
 use crate::{Directory, DirectoryError, ETCD_SNAP_DIR, MEMBER_DIR};
 
 /// The default directory of etcd's log, in its [`MEMBER_DIR`].
@@ -94,7 +95,7 @@ pub fn retire_log(wal_dir: &Path) -> io::Result<()> {
         if path.extension() == Some("wal".as_ref())
             && HostOs.open(&path)?.size_bytes()? != STUB_LOG.len() as u64
         {
-            HostOs.rename(&path, &wal_dir.join(format!("{name}.etcd")))?;
+            HostOs.rename(&path, &wal_dir.join(format!("{name}{ETCD_SEGMENT_SUFFIX}")))?;
             HostOs.sync_dir(wal_dir)?;
         }
     }

@@ -33,6 +33,7 @@ mod recovery;
 mod salvage;
 mod scrub;
 mod segment;
+pub mod set_aside;
 pub mod snapshot;
 mod state;
 mod summary;

@@ -70,6 +70,8 @@ reasons! {
     /// The history no longer has a change or value that the request needs. The error's `oldest_revision` is the
     /// oldest readable revision of the requested keys.
     Compacted = "COMPACTED",
+    /// The history was compacted, but some member's files may still hold the discarded values. The message names them.
+    PurgeIncomplete = "PURGE_INCOMPLETE",
     /// The requested revision does not exist yet.
     FutureRevision = "FUTURE_REVISION",
     /// A different request has used this request id.

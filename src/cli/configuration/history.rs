@@ -545,9 +545,6 @@ pub fn diff(args: &DiffArgs) -> Result<(), Failure> {
     output::print_stored(format, render::diff(format, &run(all, "interrupted")?).as_bytes())
 }
 
-const NOT_PURGED: &str = "warning: the discarded values stay in the members' files, because the upgrade is not \
-                          finalized: run `lograft upgrade --finalize`, and then compact again";
-
 /// Discards the history before a revision.
 pub fn compact(args: &CompactArgs) -> Result<(), Failure> {
     let client = raw_client(&args.client)?;
@@ -566,9 +563,6 @@ pub fn compact(args: &CompactArgs) -> Result<(), Failure> {
             Err(Error::Compacted(_)) if is_repeated => v1::CompactResponse { header: before.header },
             answer => answer?,
         };
-        if client.history_status().await.is_ok_and(|after| after.purged_revision < revision) {
-            print_stderr(NOT_PURGED);
-        }
         Ok((revision, answer))
     };
     let (revision, answer) = run(compaction, "interrupted").map_err(|failure| match failure.code {

@@ -246,6 +246,7 @@ pub fn status_response(status: NodeStatus) -> v1::StatusResponse {
         latencies: latencies.collect(),
         clock_ms: status.clock_ms,
         others: Vec::new(),
+        set_aside: Vec::new(),
         incidents: node.incidents.all().iter().map(incident).collect(),
         backup: status.backup.map(backup_status),
         memory: Some(memory_status(node.memory, status.memory)),

@@ -21,7 +21,7 @@ use super::restore::{Backup, write_directory};
 use crate::fingerprint::Contents;
 
 const STAGING_DIR: &str = "conversion.tmp";
-const KEPT_DIR: &str = "before-conversion";
+const KEPT_DIR: &str = lograft_storage::set_aside::CONVERSION_DIR;
 
 /// A conversion that has not changed the original files yet. Dropping it removes its temporary files.
 pub(crate) struct Conversion(pub(crate) Directory);

@@ -20,6 +20,7 @@ use lograft_node::space::budget::Budget;
 use lograft_node::{Encoded, Repair, RepairError};
 use lograft_os::Os as _;
 use lograft_storage::incidents::{IncidentKind, Incidents};
+use lograft_storage::set_aside::RECOVERY_PREFIX;
 use lograft_storage::{
     Ambiguity, Directory, DirectoryError, DirectoryState, FirstState, HostOs, LOCK_FILE, LogError, Meta,
     STOP_FILE, Salvage, snapshot,
@@ -444,7 +445,7 @@ impl Recovery {
         if target.is_some() {
             return Ok(dir.to_owned());
         }
-        let kept = dir.join(format!("before-recovery-{}", self.meta.cluster_id));
+        let kept = dir.join(format!("{RECOVERY_PREFIX}{}", self.meta.cluster_id));
         self.directory.swap_files(&staging, &kept).map_err(|error| failed(io::Error::other(error)))?;
         copy_owner(dir, &kept);
         Ok(kept)

@@ -31,7 +31,7 @@ use super::{DataDirError, new_meta};
 use crate::data_dir::restore::{Backup, write_directory};
 use crate::fingerprint::Contents;
 
-const KEPT_DIR: &str = "snap.etcd";
+const KEPT_DIR: &str = lograft_storage::set_aside::ETCD_DIR;
 const STAGING_DIR: &str = "takeover.tmp";
 const READY_DIR: &str = "takeover.ready";
 
@@ -153,7 +153,7 @@ fn retire_logs(config: &ServerConfig) -> Result<(), DirectoryError> {
     Ok(())
 }
 
-fn wal_dir(config: &ServerConfig) -> PathBuf {
+pub(crate) fn wal_dir(config: &ServerConfig) -> PathBuf {
     config.etcd_wal_dir.clone().unwrap_or_else(|| config.data_dir.join(WAL_DIR))
 }
 

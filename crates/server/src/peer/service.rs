@@ -85,8 +85,7 @@ pub(crate) const OCCUPANT: &str = "lograft-occupant";
 /// What a node reports about itself to other members, in the messages of the client API.
 pub(crate) trait StatusSource: std::fmt::Debug + Send + Sync {
     /// Encodes the samples since a time, or else the traffic, or else the status.
-    fn encoded(&self, samples_since_ms: Option<u64>, traffic: bool)
-    -> BoxFuture<'_, Result<Vec<u8>, String>>;
+    fn encoded(&self, wanted: v1::MemberStatusRequest) -> BoxFuture<'_, Result<Vec<u8>, String>>;
 }
 
 type BoxStream<T> = std::pin::Pin<Box<dyn tokio_stream::Stream<Item = Result<T, Status>> + Send>>;
@@ -332,8 +331,7 @@ impl Raft for RaftService {
         &self,
         request: Request<v1::MemberStatusRequest>,
     ) -> Result<Response<v1::MemberStatusResponse>, Status> {
-        let v1::MemberStatusRequest { cluster_id, from, to, run_id, samples_since_ms, traffic } =
-            *request.get_ref();
+        let v1::MemberStatusRequest { cluster_id, from, to, run_id, .. } = *request.get_ref();
         let cluster = ClusterId::new(cluster_id);
         let from = NodeId::new(from);
         let to = NodeId::new(to);
@@ -357,7 +355,7 @@ impl Raft for RaftService {
         let Some(source) = &self.status_source else {
             return Err(Status::unimplemented("this node does not serve status requests"));
         };
-        let status = source.encoded(samples_since_ms, traffic).await.map_err(Status::unavailable)?;
+        let status = source.encoded(*request.get_ref()).await.map_err(Status::unavailable)?;
         Ok(Response::new(v1::MemberStatusResponse { status: status.into() }))
     }
 

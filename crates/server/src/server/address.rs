@@ -342,6 +342,7 @@ impl OwnAddress {
                 from: node,
                 to: node,
                 run_id: self.run_id,
+                set_aside: false,
                 samples_since_ms: None,
                 traffic: false,
             };

@@ -205,6 +205,8 @@ impl Parts {
             handshake_info: self.handshake_info.clone(),
             tolerates_unusable_certificates: process.config.policies.tolerates_unusable_certificates,
             backup: uploads.status.clone(),
+            data_dir: process.config.data_dir.clone(),
+            etcd_wal_dir: crate::data_dir::takeover::wal_dir(&process.config),
         };
         Service::new(ServiceConfig {
             handle: self.handle.clone(),

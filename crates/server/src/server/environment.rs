@@ -1,5 +1,6 @@
 //! Adapters that give the service layer and the front ends access to TLS status, warnings and member status.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -12,7 +13,9 @@ use lograft_config::HttpUrl;
 use lograft_node::{Header, MemberStatus, WriteBlocker};
 use lograft_proto::v1;
 use lograft_proto::v1::write_blocker::Reason;
-use lograft_service::{Environment, PortStatus, Reachability};
+use lograft_runtime::tasks::blocking;
+use lograft_service::{Environment, Leftovers, PortStatus, Reachability};
+use lograft_storage::set_aside;
 use lograft_types::uploads::BackupStatus;
 use prost::Message;
 use tokio::sync::watch;
@@ -31,6 +34,8 @@ pub(super) struct ServerEnvironment {
     /// See [`lograft_config::Policies::tolerates_unusable_certificates`].
     pub(super) tolerates_unusable_certificates: bool,
     pub(super) backup: Option<watch::Receiver<BackupStatus>>,
+    pub(super) data_dir: PathBuf,
+    pub(super) etcd_wal_dir: PathBuf,
 }
 
 impl Environment for ServerEnvironment {
@@ -62,6 +67,25 @@ impl Environment for ServerEnvironment {
 
     fn warnings(&self) -> Vec<String> {
         self.exposures.iter().flat_map(Exposure::warnings).chain(self.startup_warnings.clone()).collect()
+    }
+
+    fn set_aside(&self) -> BoxFuture<'static, Vec<String>> {
+        let data_dir = self.data_dir.clone();
+        let etcd_wal_dir = self.etcd_wal_dir.clone();
+        let find = move || match set_aside::find(&data_dir, &etcd_wal_dir) {
+            Ok(paths) => paths.iter().map(|path| path.display().to_string()).collect(),
+            Err(error) => vec![format!("whatever is in {} (cannot list it: {error})", data_dir.display())],
+        };
+        blocking(find).boxed()
+    }
+
+    fn leftovers(&self, own: Header, member: MemberStatus) -> Fetch<Leftovers> {
+        let wanted = v1::MemberStatusRequest { set_aside: true, ..Default::default() };
+        let leftovers = |status: v1::StatusResponse| Leftovers {
+            is_disk_full: status.disk_full,
+            set_aside: status.set_aside,
+        };
+        self.neighbours.clone().fetch(own, member, wanted).map_ok(leftovers).boxed()
     }
 
     fn probe(&self, own: Header, member: MemberStatus) -> Fetch<Vec<WriteBlocker>> {
@@ -117,17 +141,13 @@ impl PeerStatus for Neighbours {
 pub(super) struct OwnStatus(pub(super) lograft_service::Service);
 
 impl crate::peer::service::StatusSource for OwnStatus {
-    fn encoded(
-        &self,
-        samples_since_ms: Option<u64>,
-        traffic: bool,
-    ) -> BoxFuture<'_, Result<Vec<u8>, String>> {
+    fn encoded(&self, wanted: v1::MemberStatusRequest) -> BoxFuture<'_, Result<Vec<u8>, String>> {
         let Self(service) = self;
         Box::pin(async move {
-            if let Some(since_ms) = samples_since_ms {
+            if let Some(since_ms) = wanted.samples_since_ms {
                 return Ok(node_samples(service.recording_for_peer(since_ms)).encode_to_vec());
             }
-            if traffic {
+            if wanted.traffic {
                 let keys = top_rows(service.traffic());
                 return Ok(v1::TopResponse {
                     keys,
@@ -137,7 +157,8 @@ impl crate::peer::service::StatusSource for OwnStatus {
                 .encode_to_vec());
             }
             let status = service.status_for_peer().await.map_err(|error| error.message().to_owned())?;
-            Ok(status_response(status).encode_to_vec())
+            let set_aside = if wanted.set_aside { service.set_aside_for_peer().await } else { Vec::new() };
+            Ok(v1::StatusResponse { set_aside, ..status_response(status) }.encode_to_vec())
         })
     }
 }

@@ -14,7 +14,6 @@ use lograft_node::config::limits::{MAX_LARGE_PAGE_CHANGES, MAX_LIST_BYTES, MIN_H
 use lograft_node::{Consistency, Header, WriteBlocker};
 use lograft_os::clock::unix_time_ms;
 use lograft_types::Revision;
-use lograft_types::level::Feature;
 use lograft_types::lock_key::lock_name;
 use tokio::time::timeout_at;
 
@@ -434,17 +433,7 @@ impl Service {
         self.write_compaction(context, revision, false).await
     }
 
-    /// Like [`Self::compact`], but every member also replaces the files that hold the discarded values, if the
-    /// cluster has [`Feature::Purge`].
-    ///
-    /// # Errors
-    /// Fails like [`Self::compact`].
-    pub async fn purge(&self, context: &RequestContext, revision: Revision) -> Result<Header, Error> {
-        let feature_level = self.handle().status().await?.feature_level;
-        self.write_compaction(context, revision, Feature::Purge.is_enabled_at(feature_level)).await
-    }
-
-    async fn write_compaction(
+    pub(super) async fn write_compaction(
         &self,
         context: &RequestContext,
         revision: Revision,

@@ -19,8 +19,8 @@ use tracing::warn;
 use super::{
     Directory, DirectoryError, LOCK_FILE, META_COPY_FILE, META_FILE, Meta, encode_meta, is_data_file,
 };
+use crate::set_aside::REPLACED_PREFIX as PREFIX;
 
-const PREFIX: &str = "replaced-";
 const PARTIAL_SUFFIX: &str = ".partial";
 
 impl Directory {
