@@ -393,6 +393,32 @@ async fn an_error_of_the_server_is_reported_without_the_credentials_that_it_quot
     node.eventually_sets("k", "v").await;
 }
 
+#[tokio::test]
+async fn doctor_fails_for_a_backup_that_has_never_worked_and_not_for_an_outage() {
+    let dir = tempfile::tempdir().unwrap();
+    let [mount, away] = ["mount", "away"].map(|name| dir.path().join(name));
+    fs::write(&mount, "").unwrap();
+    let mut cluster = start(1, &url_of(&mount.join("backups")), &[]).await;
+    let node = &mut cluster.nodes[0];
+    let doctor = async |node: &Node| {
+        node.eventually_sets("k", "v").await;
+        until("an upload fails", async || backup_status(node).await.error.contains("mount")).await;
+        assert_eq!(run(&["health", "--endpoints", &node.endpoint()]).0, 0);
+        let (code, output, _) = run(&["doctor", "--endpoints", &node.endpoint()]);
+        (code != 0, output.contains("has never worked"))
+    };
+    assert_eq!(doctor(node).await, (true, true));
+
+    fs::remove_file(&mount).unwrap();
+    fs::create_dir(&mount).unwrap();
+    backed_up(node, "k", "v").await;
+    assert_eq!(node.terminate().code(), Some(0));
+    fs::rename(&mount, away).unwrap();
+    fs::write(&mount, "").unwrap();
+    node.start();
+    assert_eq!(doctor(node).await, (false, false), "a restart during an outage");
+}
+
 /// A change of the state machine that alters the effect of an old entry fails here, because the state hashes differ.
 #[test]
 fn the_backups_of_all_versions_can_be_replayed() {

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use lograft_types::LogIndex;
-use lograft_types::uploads::{BackupStatus, BackupTask};
+use lograft_types::uploads::{BackupStatus, BackupTask, Culprit, TaskFailure};
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::{info, warn};
@@ -53,14 +53,25 @@ impl Reporter {
     }
 
     /// Records a failure. Only the first of a run is logged.
-    pub(crate) fn failed(&self, task: BackupTask, error: &impl ToString) {
-        let error = error.to_string();
+    fn failed(&self, task: BackupTask, error: &Error) {
+        let culprit = match error {
+            Error::Bucket(_) | Error::Corrupt(_) | Error::NotFound(_) => Culprit::Target,
+            Error::Key(_) => Culprit::Key,
+            Error::Node(_) => Culprit::Node,
+        };
+        let message = error.to_string();
         self.update(|status| {
             if !status.errors.contains_key(&task) {
-                warn!(?task, error, "the backup is failing; retrying");
+                warn!(?task, error = message, "the backup is failing; retrying");
             }
-            status.errors.insert(task, error);
+            status.errors.insert(task, TaskFailure { culprit, message });
         });
+    }
+
+    /// The URL of the backup, once it is known to have worked.
+    pub(crate) fn working_url(&self) -> Option<String> {
+        let status = self.0.borrow();
+        status.has_worked.then(|| status.url.clone())
     }
 
     pub(crate) fn succeeded(&self, task: BackupTask) {
@@ -97,7 +108,7 @@ impl Reporter {
         let mut backoff = RETRY;
         loop {
             let result = operation().await;
-            let Err(Error::Bucket(error)) = result else {
+            let Err(error @ Error::Bucket(_)) = result else {
                 if !was_failing {
                     self.succeeded(task);
                 }

@@ -22,7 +22,8 @@ use lograft_node::{ClientRequest, ResponseBody, RoleName, Status};
 use lograft_os::clock::unix_time_ms;
 use lograft_runtime::tasks::{blocking, raise};
 use lograft_storage::snapshot::SnapshotHeader;
-use lograft_storage::{HostOs, LogReader};
+use lograft_storage::{BACKUP_MARKER_FILE, HostOs, LogReader, Os};
+use lograft_types::level::Feature;
 use lograft_types::uploads::{BackupStatus, BackupTask};
 use lograft_types::{LogIndex, MemberChange};
 use tokio::sync::watch;
@@ -67,6 +68,8 @@ const GROWTH_FACTOR: u64 = 4;
 const MIN_SNAPSHOT_BYTES: u64 = 64 << 20;
 /// An object takes at most this fraction of the memory limit. Uploads and the check hold several copies.
 const OBJECTS_PER_LIMIT: usize = 256;
+/// No path or object name is longer.
+const MAX_URL_BYTES: usize = 8192;
 
 /// What the task needs. See the [crate](crate).
 #[derive(Clone, Debug)]
@@ -77,8 +80,8 @@ pub struct Uploader {
     pub log: LogReader<HostOs>,
     /// Its `--memory-limit`.
     pub max_memory_bytes: Option<u64>,
-    /// Where a snapshot waits for its upload if memory is tight.
-    pub spool_dir: PathBuf,
+    /// Its data directory, where a snapshot waits for its upload if memory is tight.
+    pub data_dir: PathBuf,
     /// Where the backup is.
     pub bucket: Arc<dyn Bucket>,
     /// For how long every point stays restorable.
@@ -136,6 +139,7 @@ impl Uploader {
         let mut resend = RESEND;
         let mut had_leader = true;
         let mut is_last = false;
+        let mut is_marked = self.read_marker().await;
         // The end of the log with which the node has started.
         let mut replay_end = LogIndex::new(u64::MAX);
         while let Ok(node) = self.node.status().await {
@@ -162,6 +166,9 @@ impl Uploader {
             let result = self.round(&mut shift, duty, &node, &keys).await;
             self.reporter.record(BackupTask::Upload, &result);
             self.reporter.update(|status| status.keeps_versions = self.bucket.keeps_versions());
+            if !is_marked && Feature::BackupMarker.is_enabled_at(node.feature_level) {
+                is_marked = self.write_marker().await;
+            }
             if is_last {
                 return;
             }
@@ -176,6 +183,22 @@ impl Uploader {
             };
             is_last = timeout(pause, stopping.changed()).await.is_ok();
         }
+    }
+
+    /// Learns whether the backup has worked before a restart, which an unreachable target cannot tell.
+    async fn read_marker(&self) -> bool {
+        let path = self.data_dir.join(BACKUP_MARKER_FILE);
+        let marked = blocking(move || HostOs.read_file(&path, MAX_URL_BYTES)).await;
+        self.reporter
+            .update(|status| status.has_worked = marked.is_ok_and(|url| url == status.url.as_bytes()));
+        self.reporter.working_url().is_some()
+    }
+
+    /// Records that the backup has worked, if it has. Returns whether it is recorded.
+    async fn write_marker(&self) -> bool {
+        let Some(url) = self.reporter.working_url() else { return false };
+        let path = self.data_dir.join(BACKUP_MARKER_FILE);
+        blocking(move || HostOs.write_file(&path, url.as_bytes())).await.is_ok()
     }
 
     /// Keeps the keys if the file has become unusable.
@@ -332,7 +355,10 @@ impl Uploader {
     async fn list(&self, series: &Series) -> Result<(Catalog, Duration), Error> {
         let begun = Instant::now();
         let catalog = Catalog::latest(series.clone()).await?;
-        self.reporter.update(|status| status.checked_ms = catalog.checked_ms().unwrap_or(0));
+        self.reporter.update(|status| {
+            status.checked_ms = catalog.checked_ms().unwrap_or(0);
+            status.has_worked |= catalog.end() != Point::default();
+        });
         catalog.check_keys()?;
         Ok((catalog, LONGEST_REST.min(REST_FACTOR * begun.elapsed())))
     }
@@ -490,6 +516,7 @@ impl Uploader {
         self.reporter.update(|status| {
             status.newest_write_ms = end.time_ms;
             status.revision = end.revision;
+            status.has_worked |= end != Point::default();
         });
     }
 }

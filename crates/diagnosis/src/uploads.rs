@@ -1,10 +1,9 @@
 //! Findings about the continuous backup.
 
+use lograft_types::uploads::MAX_LAG_MS;
+
 use super::{BACKUP_BEHIND, Finding, see, short_duration};
 use crate::v1;
-
-/// Three times what the backup promises, so that an election is no finding.
-const MAX_LAG_MS: u64 = 30_000;
 
 /// The daily check, and half a day for it to run.
 const MAX_CHECK_AGE_MS: u64 = 36 * 3600 * 1000;
@@ -80,9 +79,12 @@ pub(super) fn findings(members: &[&v1::StatusResponse]) -> Vec<Finding> {
     };
     let mut findings = Vec::new();
     for status in members {
-        for text in differences(status, usual).into_iter().chain(problems(status)) {
-            findings.push(Finding::warning(text).for_member(&status.name));
+        let mut found: Vec<_> = differences(status, usual).into_iter().map(Finding::warning).collect();
+        match lasting_failure(status, members) {
+            Some(text) => found.push(Finding::error(text + &see(BACKUP_BEHIND))),
+            None => found.extend(problems(status).into_iter().map(Finding::warning)),
         }
+        findings.extend(found.into_iter().map(|finding| finding.for_member(&status.name)));
     }
     // "Current" means that it can be restored, whichever member leads next.
     if members.iter().filter_map(|status| status.backup.as_ref()).all(|backup| backup.check_error.is_empty())
@@ -106,6 +108,22 @@ fn differences(status: &v1::StatusResponse, (other, usual): (&str, &v1::BackupSt
             format!("{name} has {own}, but {other} has {usual}: give all members the same backup settings")
         })
         .collect()
+}
+
+/// Describes a failure that is more than an outage of the target, and so will not pass by itself.
+fn lasting_failure(status: &v1::StatusResponse, members: &[&v1::StatusResponse]) -> Option<String> {
+    let backup = status.backup.as_ref()?;
+    let name = &status.name;
+    let url = &backup.url;
+    let cause = if backup.error.is_empty() { &backup.check_error } else { &backup.error };
+    let mut all = members.iter().filter_map(|member| member.backup.as_ref());
+    if backup.lacks_key {
+        Some(format!("{name} cannot use the backup at {url}, and no retry can help: {cause}"))
+    } else if backup.never_worked && !all.any(|other| other.url == *url && other.has_worked) {
+        Some(format!("the backup at {url} has never worked, and {name} cannot upload to it: {cause}"))
+    } else {
+        None
+    }
 }
 
 fn problems(status: &v1::StatusResponse) -> Vec<String> {

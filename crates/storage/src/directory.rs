@@ -43,6 +43,9 @@ use state::DirectoryState;
 /// The file that a process locks while it uses the directory.
 pub const LOCK_FILE: &str = "LOCK";
 
+/// The file with the URL of the continuous backup, once that has worked.
+pub const BACKUP_MARKER_FILE: &str = "backup-url";
+
 /// The subdirectory for the files of a node that was started as etcd. Installers take it as the sign of a member.
 pub const MEMBER_DIR: &str = "member";
 /// The directory of etcd's database, in its [`MEMBER_DIR`].
@@ -534,7 +537,7 @@ fn is_meta(name: &str) -> bool {
 
 fn is_data_file(name: &str) -> bool {
     is_meta(name)
-        || [SUMMARY_FILE, LOG_MARKER_FILE, INCIDENTS_FILE, STOP_FILE].contains(&name)
+        || [SUMMARY_FILE, LOG_MARKER_FILE, INCIDENTS_FILE, STOP_FILE, BACKUP_MARKER_FILE].contains(&name)
         || segment_id(name).is_some()
         || snapshot_index(name).is_some()
 }

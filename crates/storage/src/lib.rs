@@ -44,7 +44,8 @@ mod writer;
 pub use directory::format::FORMAT_VERSION;
 pub use directory::state::{DirectoryState, FirstState, Retirement};
 pub use directory::{
-    Directory, DirectoryError, ETCD_SNAP_DIR, LOCK_FILE, MEMBER_DIR, Meta, PeerSecret, STOP_FILE,
+    BACKUP_MARKER_FILE, Directory, DirectoryError, ETCD_SNAP_DIR, LOCK_FILE, MEMBER_DIR, Meta, PeerSecret,
+    STOP_FILE,
 };
 pub use error::{LogError, ReadError};
 pub use evidence::Evidence;

@@ -56,6 +56,9 @@ impl fmt::Display for BackupUrl {
     }
 }
 
+/// The longest lag that needs no attention: three times what the backup promises, to allow for an election.
+pub const MAX_LAG_MS: u64 = 30_000;
+
 /// For how long an incident of the backup is reported.
 const INCIDENT_MS: u64 = 24 * 3600 * 1000;
 
@@ -74,6 +77,26 @@ pub enum BackupTask {
     Probe,
     /// Rereads the key file.
     KeyFile,
+}
+
+/// Why the last attempt of a task has failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TaskFailure {
+    /// What is at fault.
+    pub culprit: Culprit,
+    /// The error, for operators.
+    pub message: String,
+}
+
+/// What has made a task fail.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Culprit {
+    /// The target, or what it contains.
+    Target,
+    /// A key that is missing or wrong.
+    Key,
+    /// The node itself, as during an election.
+    Node,
 }
 
 /// What a node knows of its cluster's continuous backup. Times are in milliseconds since the Unix epoch.
@@ -104,7 +127,9 @@ pub struct BackupStatus {
     /// Whether the target keeps deleted objects as old versions.
     pub keeps_versions: bool,
     /// Why the last attempt of a task has failed.
-    pub errors: BTreeMap<BackupTask, String>,
+    pub errors: BTreeMap<BackupTask, TaskFailure>,
+    /// Whether this node has ever seen a state of its cluster at this URL.
+    pub has_worked: bool,
     /// When and why the backup last had to start again.
     pub incident: Option<(u64, String)>,
 }
@@ -120,7 +145,26 @@ impl BackupStatus {
 
     /// The error of the first of `tasks` that is failing; empty if none is.
     pub fn error(&self, tasks: &[BackupTask]) -> String {
-        tasks.iter().find_map(|task| self.errors.get(task)).cloned().unwrap_or_default()
+        tasks
+            .iter()
+            .find_map(|task| self.errors.get(task))
+            .map(|failure| failure.message.clone())
+            .unwrap_or_default()
+    }
+
+    /// Whether an upload has failed, and the node knows of none that has succeeded. The node's own failures pass with
+    /// an election, so they count only once they have lasted.
+    pub fn has_never_worked(&self, now_ms: u64) -> bool {
+        let counts =
+            |failure: &TaskFailure| failure.culprit != Culprit::Node || self.lag_ms(now_ms) > MAX_LAG_MS;
+        !self.has_worked && self.errors.get(&BackupTask::Upload).is_some_and(counts)
+    }
+
+    /// Whether the backup fails for want of a key. An unreadable key file does not count, because the node keeps its keys.
+    pub fn lacks_key(&self) -> bool {
+        self.errors
+            .iter()
+            .any(|(task, failure)| failure.culprit == Culprit::Key && *task != BackupTask::KeyFile)
     }
 
     /// The incident of the last day, if any.

@@ -84,8 +84,11 @@ async fn doctor_names_a_member_with_other_settings_and_a_new_member_gets_the_usu
     odd.start();
     until("the probe fails", async || backup_status(odd).await.check_error.contains("key is missing")).await;
 
-    let findings = odd.doctor().1;
-    for expected in ["n3 has --backup-retention 1s", "n3 has no --backup-key-file", "fails the check of n3"] {
+    let (code, findings) = odd.doctor();
+    assert_ne!(code, 0, "{findings}");
+    for expected in
+        ["n3 has --backup-retention 1s", "n3 has no --backup-key-file", "n3 cannot use the backup"]
+    {
         assert!(findings.contains(expected) && !findings.contains("is current"), "{findings}");
     }
     let (_, command, _) = run(&["member", "add", "n4", "http://127.0.0.1:2", "--endpoints", &odd.endpoint()]);

@@ -90,7 +90,7 @@ async fn an_idle_leader_lists_its_bucket_only_every_few_minutes() {
         node,
         log: log.reader(),
         max_memory_bytes: None,
-        spool_dir: data.path().to_owned(),
+        data_dir: data.path().to_owned(),
         bucket: Arc::clone(&bucket) as _,
         retention: Duration::from_hours(24),
         key_file: None,

@@ -89,7 +89,7 @@ fn spool_parts(uploader: &Uploader, store: Store) -> Spool {
         (!body.is_empty()).then_some(body)
     });
 
-    let dir = uploader.spool_dir.clone();
+    let dir = uploader.data_dir.clone();
     let old_states = uploader.node.admission().old_states.clone();
     Spool::new(Box::new(parts.map(Ok)), store.size_bytes(), dir, uploader.max_memory_bytes, old_states)
 }

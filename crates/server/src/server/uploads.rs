@@ -56,7 +56,7 @@ impl Uploads {
             node,
             log,
             max_memory_bytes: config.limits.max_memory_bytes,
-            spool_dir: config.data_dir.clone(),
+            data_dir: config.data_dir.clone(),
             bucket,
             retention: config.backup_retention,
             key_file,
