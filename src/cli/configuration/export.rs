@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::io::IsTerminal;
 use std::os::unix::ffi::OsStrExt;
 
 use base64::Engine;
@@ -28,6 +29,9 @@ use crate::cli::terminal::output;
 /// How much jsonl output is collected before it is written.
 const FLUSH_BYTES: usize = 64 << 10;
 
+/// How each line of jsonl ends.
+const LINE_END: &str = "}\n";
+
 /// The size of the values at which a batch of keys ends early. The TTLs of a batch are looked up together.
 const BATCH_BYTES: usize = 4 << 20;
 
@@ -41,7 +45,7 @@ Examples:
 
 All keys are read at one revision. If a format cannot represent a key, its value or its TTL, nothing is written, and the
 error names the key. Only jsonl has the deadline of a key with a TTL. Keys of granted leases, such as locks, are left
-out and named.")]
+out and named. Until a jsonl export has finished, its last line is incomplete, so that an import refuses it.")]
 pub struct ExportArgs {
     /// Export only keys with this prefix [default: all keys]
     #[arg(value_name = "PREFIX")]
@@ -151,7 +155,7 @@ async fn write_keys(client: &Client, args: &ExportArgs, prefix: &[u8]) -> Result
         }
         // The other formats may still refuse a later key, and must then have written nothing.
         if args.format == ExportFormat::Jsonl && text.len() >= FLUSH_BYTES {
-            output::print_stored(escaping, std::mem::take(&mut text).as_bytes())?;
+            print_unfinished(&mut text)?;
             if output::is_closed() {
                 return Ok(());
             }
@@ -169,7 +173,8 @@ async fn write_keys(client: &Client, args: &ExportArgs, prefix: &[u8]) -> Result
         ExportFormat::Json => text += "\n}\n",
         ExportFormat::Yaml => text = to_yaml(&document, ""),
         ExportFormat::NestedJson => text = document.to_json() + "\n",
-        ExportFormat::Jsonl | ExportFormat::Env => {}
+        ExportFormat::Jsonl => print_unfinished(&mut text)?,
+        ExportFormat::Env => {}
     }
     output::print_stored(escaping, text.as_bytes())?;
     if keys == 0 {
@@ -177,6 +182,31 @@ async fn write_keys(client: &Client, args: &ExportArgs, prefix: &[u8]) -> Result
         print_stderr("warning: no keys were found, so the export is empty");
     }
     Ok(())
+}
+
+/// Writes lines of jsonl, except for the end of the last one, which stays in `text`. Until that follows, the last line of
+/// the output is invalid JSON, so an import never takes a part of an export for all of it.
+fn print_unfinished(text: &mut String) -> Result<(), Failure> {
+    let unfinished = text.len().saturating_sub(LINE_END.len());
+    if std::io::stdout().is_terminal() {
+        output::print_stored(Format::Json, &text.as_bytes()[..unfinished])?;
+    } else {
+        output::print_pieces(pieces(&text.as_bytes()[..unfinished]))?;
+    }
+    text.drain(..unfinished);
+    Ok(())
+}
+
+/// Divides jsonl into pieces that a pipe takes whole or not at all, so that a killed export ends with one of them. No
+/// piece ends with a complete line, unless `rest` does.
+fn pieces(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        let mut end = rest.len().min(rustix::pipe::PIPE_BUF);
+        while end < rest.len() && rest[end - 1..=end].contains(&b'\n') {
+            end -= 1;
+        }
+        rest.split_off(..end).filter(|piece| !piece.is_empty())
+    })
 }
 
 /// What an export does with a key.
@@ -316,7 +346,7 @@ fn jsonl_line(entry: &Entry, deadline_ms: Option<u64>) -> String {
     if deadline_ms.is_some() {
         line.push(b'}');
     }
-    line.extend(b"}\n");
+    line.extend(LINE_END.as_bytes());
     String::from_utf8(line).expect("JSON should be UTF-8")
 }
 

@@ -28,7 +28,17 @@ pub fn print(text: &str) -> Result<(), Failure> {
 /// continues, so that its exit code is the same as with a reader.
 pub fn print_bytes(bytes: &[u8]) -> Result<(), Failure> {
     let mut stdout = std::io::stdout().lock();
-    match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
+    check_written(stdout.write_all(bytes).and_then(|()| stdout.flush()))
+}
+
+/// Like [`print_bytes`], with one system call for each piece. The standard library would end a call at a line break.
+pub fn print_pieces<'a>(mut pieces: impl Iterator<Item = &'a [u8]>) -> Result<(), Failure> {
+    let stdout = std::io::stdout().as_fd().try_clone_to_owned().map(std::fs::File::from);
+    check_written(stdout.and_then(|mut stdout| pieces.try_for_each(|piece| stdout.write_all(piece))))
+}
+
+fn check_written(result: std::io::Result<()>) -> Result<(), Failure> {
+    match result {
         Ok(()) => Ok(()),
         Err(error) if matches!(error.kind(), ErrorKind::BrokenPipe | ErrorKind::ConnectionReset) => {
             IS_CLOSED.store(true, Ordering::Relaxed);

@@ -73,3 +73,19 @@ async fn no_export_turns_a_key_with_a_lease_into_a_permanent_one() {
     let skipped = first_batch(&client, revision, true).await.unwrap();
     assert!(matches!(skipped[..], [(_, Fate::Skipped), (_, Fate::Permanent), (_, Fate::Skipped)]));
 }
+
+#[test]
+fn no_piece_of_an_unfinished_export_ends_with_a_whole_line() {
+    for length in 0..200 {
+        let text = format!("{{\"key\":\"k\",\"value\":\"{}\"}}\n", "v".repeat(length)).repeat(500);
+        let unfinished = &text.as_bytes()[..text.len() - LINE_END.len()];
+        let mut written = Vec::new();
+        for piece in pieces(unfinished) {
+            assert!(piece.len() <= rustix::pipe::PIPE_BUF);
+            written.extend(piece);
+            let last_line = written.trim_ascii_end().rsplit(|byte| *byte == b'\n').next().unwrap();
+            assert!(serde_json::from_slice::<Value>(last_line).is_err(), "{length}");
+        }
+        assert_eq!(written, unfinished);
+    }
+}

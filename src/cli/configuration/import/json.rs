@@ -81,7 +81,16 @@ pub(super) fn parse_lines(
         for record in text.lines() {
             line += 1;
             if !record.trim().is_empty() {
-                let (key, value, deadline_ms) = parse_line(record).map_err(|why| Invalid::at(line, why))?;
+                let (key, value, deadline_ms) = parse_line(record).map_err(|why| {
+                    let is_cut =
+                        serde_json::from_str::<IgnoredAny>(record).is_err_and(|error| error.is_eof());
+                    let cause = if is_cut && !text.ends_with('\n') {
+                        "; the file is cut off, as when its export has failed"
+                    } else {
+                        ""
+                    };
+                    Invalid::at(line, why + cause)
+                })?;
                 contents.add_until(line, key, value, deadline_ms)?;
             }
         }
