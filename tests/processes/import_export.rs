@@ -332,13 +332,13 @@ async fn import_detects_each_format_and_selects_the_prefix() {
         (r#"{"app/a":"1"}"#, &[("app/a", "1")]),
         (env, &[("app/A", "1"), ("app/B", "x \"y\" $ \n"), ("app/C", "http://h/?a&b#c"), ("app/D", "")]),
         (jsonl, &[("app/a", "7")]),
-        ("", &[]),
     ] {
         store.reset(&Pairs::new()).await;
         fs::write(store.dir.path().join("file"), file).expect("a file");
         store.ok("import file --prefix app/", "");
         assert_eq!(store.pairs("").await, pairs(expected), "{file}");
     }
+    store.reset(&Pairs::new()).await;
     store.ok("import - --format json", r#"{"key":"a","value":"b"}"#);
     assert_eq!(store.pairs("").await, pairs(&[("key", "a"), ("value", "b")]));
 }
@@ -473,7 +473,7 @@ async fn prune_is_planned_atomic_and_reversible_and_spares_leased_keys() {
 
     store.fails("import - --prune", file, BAD_ARGUMENTS, "--prefix");
     store.fails("import - --prune --prefix ''", file, BAD_ARGUMENTS, "not empty");
-    for unrelated in ["", "{}", r#"{"other":2}"#] {
+    for unrelated in ["{}", r#"{"other":2}"#] {
         store.fails(&format!("{import} --yes"), unrelated, INVALID_INPUT, "would delete them all");
     }
     store.fails(import, "WRONG=file", INVALID_INPUT, "would delete 2 of 2 keys");

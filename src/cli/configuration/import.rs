@@ -97,6 +97,9 @@ pub struct ImportArgs {
     /// The largest file, line of jsonl, or total of nested keys [default: 128MiB; 16MiB for TOML and properties]
     #[arg(long, value_name = "SIZE", value_parser = crate::cli::operate::auth::size)]
     pub max_file_bytes: Option<u64>,
+    /// Accept a file that is empty, as the export of an empty prefix is
+    #[arg(long)]
+    pub allow_empty: bool,
     /// Delete the keys with the prefix that are not in the file
     #[arg(long, requires = "prefix")]
     pub prune: bool,
@@ -266,6 +269,23 @@ fn check_held(plan: &Plan) -> Result<(), Failure> {
     )))
 }
 
+/// Refuses a plan after which permanent keys would expire.
+fn check_new_deadlines(plan: &Plan) -> Result<(), Failure> {
+    if plan.new_deadlines.is_empty() {
+        return Ok(());
+    }
+    let keys = plan
+        .new_deadlines
+        .iter()
+        .map(|key| format!("{} is permanent, but its source has a TTL", quote_key(key)));
+    print_first(&keys.collect::<Vec<_>>());
+    Err(Failure::invalid(format!(
+        "nothing was changed: {} would begin to expire; add --permanent to write the new values without a TTL, or \
+         --keep-ttls to let them expire",
+        count_keys(plan.new_deadlines.len())
+    )))
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
     Import,
@@ -321,6 +341,9 @@ impl Job<'_> {
         let is_import = self.operation == Operation::Import;
         let mut plan = Plan::new(&self.client, contents, self.preview.diff).await?;
         check_held(&plan)?;
+        if contents.protects_permanent_keys {
+            check_new_deadlines(&plan)?;
+        }
         for key in &plan.expired {
             Omission::Ended.report(key);
         }

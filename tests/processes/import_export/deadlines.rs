@@ -147,3 +147,28 @@ async fn the_permissions_for_the_keys_suffice_whichever_user_gave_them_their_ttl
     assert!(store.ok(import, file("2100-01-01T00:00:00Z")).contains("2 changed"));
     store.ok("mv a/key b/other --token-file writer.token", "");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_permanent_key_gets_a_deadline_from_a_copy_or_move_only_with_a_flag() {
+    let store = Store::start(&[]).await;
+    for command in ["cp canary/ app/ --prefix", "mv canary/ app/ --prefix", "mv canary/limit app/limit"] {
+        for (flag, minutes) in [("--permanent", None), ("--keep-ttls", Some(60))] {
+            store.reset(&pairs(&[("app/limit", "10")])).await;
+            store.client.set("canary/limit", "20").ttl(HOUR).await.expect("a write");
+            let before = store.pairs("").await;
+            for line in [command.to_owned(), format!("{command} --dry-run"), format!("{command} --yes")] {
+                store.fails(&line, "", INVALID_INPUT, "app/limit is permanent");
+            }
+            assert_eq!(store.pairs("").await, before);
+            store.ok(&format!("{command} {flag}"), "");
+            assert_eq!(store.minutes_left("app/limit").await, minutes, "{command} {flag}");
+        }
+    }
+
+    // Neither a new key nor one that expires anyway needs a flag.
+    for key in ["canary/limit", "canary/new"] {
+        store.client.set(key, "30").ttl(2 * HOUR).await.expect("a write");
+    }
+    store.ok("cp canary/ app/ --prefix", "");
+    assert_eq!([store.minutes_left("app/limit").await, store.minutes_left("app/new").await], [Some(120); 2]);
+}

@@ -71,6 +71,53 @@ async fn each_format_is_read_in_any_encoding_and_with_any_line_break() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_empty_file_is_imported_only_with_a_flag() {
+    let store = Store::start(&[]).await;
+    let production = pairs(&[("app/host", "db.prod")]);
+    store.save("base.yaml", "host: localhost\n");
+    for name in ["prod.yaml", "prod.json", "prod.env", "prod.toml", "prod.properties", "prod"] {
+        for contents in [Vec::new(), "\n".into(), utf16("\u{feff}\r\n")] {
+            store.reset(&production).await;
+            store.save(name, contents);
+            for files in [name.to_owned(), format!("base.yaml {name}"), format!("{name} base.yaml")] {
+                store.fails(&format!("import {files} --prefix app/"), "", INVALID_INPUT, "--allow-empty");
+            }
+            assert_eq!(store.pairs("").await, production);
+        }
+    }
+    store.fails("import - --prefix app/ --prune --allow-empty", "", INVALID_INPUT, "would delete them all");
+    store.ok("import base.yaml - --prefix app/ --allow-empty", "");
+    assert_eq!(store.pairs("").await, pairs(&[("app/host", "localhost")]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_export_that_is_killed_or_loses_its_cluster_is_not_imported() {
+    let mut source = Store::start(&[]).await;
+    let target = Store::start(&[]).await;
+    // These lines have 4096 bytes, so a pipe is full at the end of one.
+    let value = "v".repeat(4096 - r#"{"key":"app/0000","value":""}"#.len() - 1);
+    for batch in 0..30 {
+        let keys = (0..100).map(|number| format!("app/{batch:02}{number:02}"));
+        keys.fold(source.client.txn(), |txn, key| txn.set(key, &value)).await.expect("a write");
+    }
+    for is_killed in [true, false] {
+        let mut export = source.spawn_exactly("export app/ --command-timeout 10s", "");
+        let mut stdout = export.stdout.take().expect("a pipe");
+        let mut text = vec![0; 8192];
+        block_in_place(|| std::io::Read::read_exact(&mut stdout, &mut text)).expect("the export begins");
+        if is_killed {
+            export.kill().expect("it runs");
+        } else {
+            source.cluster.nodes[0].kill();
+        }
+        block_in_place(|| std::io::Read::read_to_end(&mut stdout, &mut text)).expect("the export ends");
+        assert!(!export.wait().expect("a child").success());
+        target.save("part", text);
+        target.fails("import part", "", INVALID_INPUT, "cut off");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn properties_are_read_as_java_does() {
     let store = Store::start(&[]).await;
     let text = r"# see C:\users

@@ -32,8 +32,9 @@ Up to 10,000 writes and 2 MiB are atomic; moving a key takes two writes, which a
 stops with exit code 8 if another client changes a key that the plan replaces or removes or, if it is atomic and no
 source key has a lease or a TTL, sets one. The output ends with the command that undoes it.
 
-A key with a TTL keeps its deadline. Keys of granted leases, such as locks, are left out and named, and the command
-fails rather than overwrite one. --delete keeps all keys with a lease or a TTL.")]
+A key with a TTL keeps its deadline, and replaces a permanent key only with --permanent or --keep-ttls. Keys of
+granted leases, such as locks, are left out and named, and the command fails rather than overwrite one. --delete
+keeps all keys with a lease or a TTL.")]
 pub struct CopyArgs {
     /// Key or prefix to read
     #[arg(value_parser = not_empty())]
@@ -52,6 +53,9 @@ pub struct CopyArgs {
     /// Make the keys that have a TTL permanent
     #[arg(long)]
     permanent: bool,
+    /// Let a key with a TTL replace a permanent one, which then expires
+    #[arg(long, conflicts_with = "permanent")]
+    keep_ttls: bool,
     #[command(flatten)]
     preview: Preview,
     /// Do not ask for confirmation. Without a terminal, only a --delete of most keys needs this
@@ -75,6 +79,7 @@ pub async fn copy(args: &CopyArgs, operation: Operation) -> Result<(), Failure> 
     let mut contents = Contents {
         name: quote_key(source),
         prunes: args.delete,
+        protects_permanent_keys: !args.keep_ttls,
         prefix: target.to_vec(),
         source_prefix: source.to_vec(),
         exclusions: args.exclusions.clone(),

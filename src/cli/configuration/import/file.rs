@@ -48,6 +48,10 @@ pub(super) struct Contents {
     pub(super) name: String,
     /// Whether keys that the file lacks will be deleted, which makes a wrong guess of its format costly.
     pub(super) prunes: bool,
+    /// `--allow-empty`.
+    pub(super) may_be_empty: bool,
+    /// Whether it is an error to give a permanent key a deadline.
+    pub(super) protects_permanent_keys: bool,
     /// The prefix that all records have; may be empty.
     pub(super) prefix: Vec<u8>,
     pub(super) records: BTreeMap<Bytes, Record>,
@@ -115,6 +119,7 @@ impl Contents {
             origin: if args.files.len() > 1 { format!("{name}, ") } else { String::new() },
             name,
             prunes: args.prune,
+            may_be_empty: args.allow_empty,
             indexes_lists: args.indexed_lists,
             document: args.document,
             max_bytes: args.max_file_bytes.map(|bytes| bytes.try_into().unwrap_or(usize::MAX)),
@@ -239,6 +244,11 @@ impl Contents {
         prefix: Option<&[u8]>,
     ) -> Result<(), Invalid> {
         let mut text = read_start(&mut reader, self.limit("an import"))?;
+        if text.trim().is_empty() {
+            let why = "it is empty, as when the command that writes it has failed; if that is intended, as for the \
+                       export of an empty prefix, add --allow-empty";
+            return if self.may_be_empty { Ok(()) } else { Err(Invalid::new(why)) };
+        }
         if given.map_or_else(|| format::is_jsonl(named, &text), |given| given == ImportFormat::Jsonl) {
             self.check_flags(ImportFormat::Jsonl)?;
             return json::parse_lines(text, reader, self);

@@ -85,6 +85,8 @@ pub(super) struct Plan {
     pub(super) expired: Vec<Bytes>,
     /// The records that cannot be written, because their key is attached to a granted lease.
     pub(super) held: Vec<Bytes>,
+    /// The permanent keys that get a deadline.
+    pub(super) new_deadlines: Vec<Bytes>,
     /// How many writes an undo cannot revert, because they add, replace or remove a key with a TTL.
     pub(super) ttl_writes: usize,
     /// Whether a compared key has a lease or a TTL.
@@ -237,6 +239,9 @@ impl Plan {
         if has_same_deadline && wanted.record.value == stored.value() && !wanted.is_moved {
             self.unchanged += 1;
             return;
+        }
+        if stored.lease().is_none() && wanted.expires.is_some() {
+            self.new_deadlines.push(Bytes::copy_from_slice(stored.key()));
         }
         self.ttl_writes += usize::from(stored.lease().is_some());
         self.count_replaced(stored.key(), stored.value());

@@ -112,8 +112,9 @@ function parseObject(source) {
 export function parseFile(bytes) {
   const source = decodeFile(bytes);
   const [first, second] = source.trim().split("\n", 2);
+  if (!first) throw new Error("the file is empty");
   const hasKey = () => objectMembers(first).some(([name]) => /^key(64)?$/.test(name));
-  const isLines = !first || (isObject(first) && (second !== undefined || hasKey()));
+  const isLines = isObject(first) && (second !== undefined || hasKey());
   const parsed = isLines ? parseLines(source) : parseObject(source);
 
   const keys = new Set();
