@@ -223,3 +223,34 @@ async fn a_quota_holds_also_after_a_backup_and_a_restart() {
     }
     assert_eq!((set("app/b").0, set("app/c").0 != 0), (0, true), "the quota allows exactly one key");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn role_set_changes_only_what_it_names_and_prints_what_it_removes() {
+    let cluster = Cluster::start(1).await;
+    let set = async |flags: &str| {
+        let line = format!("role set web {flags} --endpoints {}", cluster.nodes[0].endpoint());
+        let (code, _, errors) = run(&line.split_whitespace().collect::<Vec<_>>());
+        assert_eq!(code, 0, "{flags}: {errors}");
+        let roles = cluster.lograft().show_auth().await.expect("the roles").roles;
+        let role = roles.into_iter().find(|role| role.name == "web").expect("the role");
+        let v1::Resources { keys, bytes, leases, watches } = role.quota.unwrap_or_default();
+        (v1::Role { quota: None, used: None, ..role }, [keys, bytes, leases, watches], errors)
+    };
+    let (permissions, ..) = set("--read app/ --write app/ --read-key k --observer --max-keys 1").await;
+    for (flags, quota) in [
+        ("--max-bytes 1KiB --max-watches 4", [1, 1024, 0, 4]),
+        ("--max-leases 3 --max-keys none", [0, 1024, 3, 4]),
+        ("--max-bytes none", [0, 0, 3, 4]),
+    ] {
+        assert_eq!(set(flags).await, (permissions.clone(), quota, String::new()), "{flags}");
+    }
+
+    let (role, quota, removed) = set("--read app/ --max-keys 9").await;
+    assert_eq!((role.keys.len(), role.keys[0].write, role.observer, quota), (1, false, false, [9, 0, 3, 4]));
+    assert_eq!(
+        removed.replace("lograft: ", ""),
+        "removed: read the key k\nremoved: write app/\nremoved: observer\n"
+    );
+    let (role, quota, removed) = set("").await;
+    assert_eq!((role.keys.len(), quota, &*removed), (0, [9, 0, 3, 4], "lograft: removed: read app/\n"));
+}

@@ -569,7 +569,7 @@ async fn history_names_the_user_and_requires_current_permissions() {
     ok(node, &format!("{admin} role set ann --read app/ --write app/ --max-bytes 1000"));
     let failure = fails(node, &format!("{ann} undo --prefix app/ --from {created} --yes"), ERROR);
     assert_contains(&failure, &["quota", &format!("--from {created} --to {deleted} --yes")]);
-    ok(node, &format!("{admin} role set ann --read app/ --write app/"));
+    ok(node, &format!("{admin} role set ann --max-bytes none"));
     assert_eq!(run_line(suggested(&failure)).0, 0);
     assert_contains(&rows(&ok(node, &format!("{bob} history app/k")))[0], &[" ann create 2000 "]);
 }

@@ -2,14 +2,15 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::Write as _;
+use std::num::NonZeroU64;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use clap::{Args, Subcommand, value_parser};
+use clap::{Args, Subcommand};
 
 use crate::cli::args::{ClientArgs, Format, check_symlinks};
-use crate::cli::exit::Failure;
+use crate::cli::exit::{Failure, print_stderr};
 use crate::cli::render;
 use crate::cli::subcommands::{INTERRUPTED_WRITE, raw_client, run};
 use crate::cli::terminal::output;
@@ -54,7 +55,10 @@ pub enum AuthCommand {
 
 #[derive(Debug, Subcommand)]
 pub enum RoleCommand {
-    /// Create or replace a role
+    /// Create a role, or replace its permissions or quotas
+    #[command(after_help = "\
+A command that names only quotas keeps the role's permissions. Any other replaces them all, and prints those
+that it has removed. A quota changes only when it is named, and `none` removes it.")]
     Set {
         /// Role name
         name: String,
@@ -164,21 +168,45 @@ fn merge<K: Clone + PartialEq, P>(reads: &[K], writes: &[K], permission: fn(K, b
     all.map(|keys| permission(keys.clone(), reads.contains(keys), writes.contains(keys))).collect()
 }
 
-/// The quota of a role, shared by all of its users.
-#[derive(Clone, Copy, Debug, Args)]
+/// The quota of a role, shared by all of its users. 0 stands for `none`, as in the API.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Args)]
 pub struct QuotaArgs {
     /// Quota: maximum number of keys that the role may write
-    #[arg(long, value_name = "N", value_parser = value_parser!(u64).range(1..))]
+    #[arg(long, value_name = "N", value_parser = count_or_none)]
     max_keys: Option<u64>,
     /// Quota: maximum size of keys and values that the role may write, such as 1GiB
-    #[arg(long, value_name = "BYTES", value_parser = size)]
+    #[arg(long, value_name = "BYTES", value_parser = size_or_none)]
     max_bytes: Option<u64>,
     /// Quota: maximum number of leases held by all of the role's users
-    #[arg(long, value_name = "N", value_parser = value_parser!(u64).range(1..))]
+    #[arg(long, value_name = "N", value_parser = count_or_none)]
     max_leases: Option<u64>,
     /// Quota: maximum number of watches per node for all of the role's users
-    #[arg(long, value_name = "N", value_parser = value_parser!(u64).range(1..))]
+    #[arg(long, value_name = "N", value_parser = count_or_none)]
     max_watches: Option<u64>,
+}
+
+impl QuotaArgs {
+    /// Returns `old` with the limits that are named.
+    fn replace(self, old: v1::Resources) -> Option<v1::Resources> {
+        let quota = v1::Resources {
+            keys: self.max_keys.unwrap_or(old.keys),
+            bytes: self.max_bytes.unwrap_or(old.bytes),
+            leases: self.max_leases.unwrap_or(old.leases),
+            watches: self.max_watches.unwrap_or(old.watches),
+        };
+        (quota != v1::Resources::default()).then_some(quota)
+    }
+}
+
+fn count_or_none(text: &str) -> Result<u64, String> {
+    if text == "none" {
+        return Ok(0);
+    }
+    text.parse().map(NonZeroU64::get).map_err(|_| format!("{text:?} is neither a positive number nor none"))
+}
+
+fn size_or_none(text: &str) -> Result<u64, String> {
+    if text == "none" { Ok(0) } else { size(text) }
 }
 
 #[derive(Debug, Args)]
@@ -284,21 +312,31 @@ pub fn role(subcommand: &RoleCommand) -> Result<(), Failure> {
             keys.check_wildcards()?;
             let ranges = keys.ranges();
             let keys = keys.prefixes();
-            let QuotaArgs { max_keys, max_bytes, max_leases, max_watches } = quota;
-            let quota = v1::Resources {
-                keys: max_keys.unwrap_or(0),
-                bytes: max_bytes.unwrap_or(0),
-                leases: max_leases.unwrap_or(0),
-                watches: max_watches.unwrap_or(0),
-            };
-            let quota = Some(quota).filter(|quota| *quota != v1::Resources::default());
             let name = name.clone();
-            let role = v1::Role { name, keys, ranges, operator, observer, backup, lease, quota, used: None };
-            change(client, Change::SetRole(role))
+            let role =
+                v1::Role { name, keys, ranges, operator, observer, backup, lease, quota: None, used: None };
+            set_role(client, role, quota)
         }
         RoleCommand::List(args) => print_state(args, render::auth::role_table),
         RoleCommand::Remove(args) => change(&args.client, Change::RemoveRole(args.name.clone())),
     }
+}
+
+/// Gives a role the permissions of `named` and the limits of `quota`.
+fn set_role(args: &ClientArgs, named: v1::Role, quota: QuotaArgs) -> Result<(), Failure> {
+    let old = show(args)?.roles.into_iter().find(|role| role.name == named.name);
+    let old = old.unwrap_or_else(|| v1::Role { name: named.name.clone(), ..Default::default() });
+
+    let names_only_quotas = quota != QuotaArgs::default() && render::auth::grants(&named).is_empty();
+    let permitted = if names_only_quotas { old.clone() } else { named };
+    let new = v1::Role { quota: quota.replace(old.quota.unwrap_or_default()), used: None, ..permitted };
+    let kept = render::auth::grants(&new);
+    change(args, Change::SetRole(new))?;
+
+    for removed in render::auth::grants(&old).iter().filter(|grant| !kept.contains(grant)) {
+        print_stderr(&format!("removed: {removed}"));
+    }
+    Ok(())
 }
 
 /// Runs a subcommand of `user`.

@@ -121,15 +121,21 @@ pub(in super::super) fn caller(format: Format, caller: &v1::WhoAmIResponse) -> S
 
 /// Lists what a role may read, what it may write, and its privileges.
 fn permissions(role: &v1::Role) -> [String; 3] {
+    permission_lists(role).map(|list| list.join(", "))
+}
+
+/// Names each permission of a role: `read app/`.
+pub(in super::super) fn grants(role: &v1::Role) -> Vec<String> {
+    let lists = ["read ", "write ", ""].into_iter().zip(permission_lists(role));
+    lists.flat_map(|(verb, list)| list.into_iter().map(move |what| format!("{verb}{what}"))).collect()
+}
+
+fn permission_lists(role: &v1::Role) -> [Vec<String>; 3] {
     let prefixes = role.keys.iter().map(|keys| (prefix(keys), [keys.read, keys.write]));
     let all: Vec<_> =
         prefixes.chain(role.ranges.iter().map(|keys| (range(keys), [keys.read, keys.write]))).collect();
     let [read, write] = [0, 1].map(|column| {
-        all.iter()
-            .filter(|(_, allows)| allows[column])
-            .map(|(keys, _)| &**keys)
-            .collect::<Vec<_>>()
-            .join(", ")
+        all.iter().filter(|(_, allows)| allows[column]).map(|(keys, _)| keys.clone()).collect()
     });
     let switches = [
         (role.operator, "operator"),
@@ -137,8 +143,8 @@ fn permissions(role: &v1::Role) -> [String; 3] {
         (role.backup, "backup"),
         (role.lease, "lease"),
     ];
-    let also: Vec<_> = switches.into_iter().filter(|(is_on, _)| *is_on).map(|(_, name)| name).collect();
-    [read, write, also.join(", ")]
+    let also = switches.into_iter().filter(|(is_on, _)| *is_on).map(|(_, name)| name.to_owned()).collect();
+    [read, write, also]
 }
 
 fn prefix(keys: &v1::KeyPermission) -> String {
