@@ -6,7 +6,7 @@ use prost::Message;
 use tokio::time::Instant;
 
 use super::call::{Call, decode};
-use super::write::{DrawnGrant, DrawnRevoke, Write};
+use super::write::{DrawnGrant, DrawnRevoke};
 use super::{Error, RawClient, SLOW_AFTER, v1};
 
 const GRANT: &str = "/lograft.v1.Lease/Grant";
@@ -24,9 +24,7 @@ impl RawClient {
             self.find_majority().await?;
             return self.write(GRANT, grant).await;
         }
-        let mut grant = DrawnGrant { request: grant, client: self.clone() };
-        grant.renew();
-        self.write(GRANT, grant).await
+        DrawnGrant::send(self, GRANT, grant).await
     }
 
     /// Revokes a lease and deletes its keys. The request is sent only once, because a delayed attempt could revoke a

@@ -1,5 +1,6 @@
 //! Writes and their retries. A write is applied at most once, however often it is sent.
 
+use std::cell::Cell;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -48,10 +49,44 @@ pub(super) trait Write: Send {
 
 /// A lease grant with a random id. Each attempt uses a new id, so that a delayed attempt cannot resurrect an expired
 /// lease; it only creates an unused one.
+///
+/// The lease of an attempt without an answer is revoked, because it counts against quotas, and may wait for a lock.
 pub(super) struct DrawnGrant {
-    pub(super) request: v1::GrantRequest,
-    /// Used to revoke the leases of earlier attempts, which count against quotas.
-    pub(super) client: RawClient,
+    request: v1::GrantRequest,
+    client: RawClient,
+    /// Whether the current attempt may have granted a lease that nobody knows of.
+    is_unanswered: Cell<bool>,
+}
+
+impl DrawnGrant {
+    pub(super) async fn send(
+        client: &RawClient,
+        method: &'static str,
+        request: v1::GrantRequest,
+    ) -> Result<v1::GrantResponse, Error> {
+        let mut grant = Self { request, client: client.clone(), is_unanswered: Cell::new(false) };
+        grant.next_attempt();
+        let result = client.write(method, &mut grant).await;
+        grant.is_unanswered.set(matches!(result, Err(Error::UnknownOutcome(_))));
+        result
+    }
+
+    fn next_attempt(&mut self) {
+        self.abandon();
+        self.request.id = draw_lease_id(lock_key::slots(&self.request.lock_value) > 1);
+    }
+
+    fn abandon(&self) {
+        if self.is_unanswered.take() {
+            self.client.revoke_in_background(self.request.id);
+        }
+    }
+}
+
+impl Drop for DrawnGrant {
+    fn drop(&mut self) {
+        self.abandon();
+    }
 }
 
 /// The revocation of a lease with a random id. The id is never reused, so retries are safe.
@@ -68,8 +103,9 @@ fn draw_lease_id(is_ordered: bool) -> u64 {
     (steps << RANDOM_BITS | rand::random_range(1..1 << RANDOM_BITS)) & i64::MAX as u64
 }
 
-impl Write for DrawnGrant {
+impl Write for &mut DrawnGrant {
     fn encoded(&self) -> Bytes {
+        self.is_unanswered.set(true);
         self.request.encoded()
     }
 
@@ -78,13 +114,7 @@ impl Write for DrawnGrant {
     }
 
     fn renew(&mut self) {
-        let id = draw_lease_id(lock_key::slots(&self.request.lock_value) > 1);
-        let before = std::mem::replace(&mut self.request.id, id);
-        if before != 0 {
-            let client = self.client.clone();
-            // If revoking fails, it expires on its own.
-            tokio::spawn(async move { drop(client.revoke_drawn(before).await) });
-        }
+        self.next_attempt();
     }
 }
 
