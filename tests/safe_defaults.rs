@@ -154,6 +154,45 @@ async fn a_list_without_a_limit_is_complete_between_writes_and_in_any_order() {
     }
 }
 
+#[tokio::test]
+async fn a_transaction_fails_if_a_list_with_a_limit_cannot_be_completed() {
+    let cluster = Cluster::start(1).await;
+    let node = &cluster.nodes[0];
+    fill(node, "q/", 8, &"v".repeat(1 << 20)).await;
+    let list = json!({"list": {"prefix": "q/", "limit": 100}});
+    let set = json!({"set": {"key": "q/z", "value": "v"}});
+    let sorted = json!({"list": {"prefix": "q/", "limit": 100, "sort": "MOD_REVISION"}});
+    let between = [json!({"set": {"key": "q/y", "value": "v"}}), list, set];
+    for (operations, outcome) in [(&between[..], "was applied"), (&[sorted], "changed nothing")] {
+        let (code, output, errors) = txn(node, "simple", &json!({"success": operations}).to_string());
+        assert!(code == ERROR && errors.contains(outcome), "{operations:?}: {code}: {errors}");
+        assert!(output.contains("q/000"), "the first page is printed");
+    }
+}
+
+#[tokio::test]
+async fn a_watch_from_a_revision_fails_where_the_history_has_a_gap() {
+    let cluster = Cluster::start(1).await;
+    let node = &cluster.nodes[0];
+    for value in ["placed", "paid", "shipped"] {
+        node.eventually_sets("order", value).await;
+    }
+    let watch = |flags: &str| {
+        let line = format!("watch order --once --endpoints {} {flags}", node.endpoint());
+        lograft_harness::process::run(&line.split(' ').collect::<Vec<_>>())
+    };
+    for from in ["--from 1", "--from 2"] {
+        assert!(watch(from).1.contains("placed"), "{from}");
+    }
+
+    cluster.lograft().compact(4).await.expect("a compaction");
+    for flags in ["--from 1", "--from 3", "--from 3 -w json", "--from 3 -- cat"] {
+        let (code, output, errors) = watch(flags);
+        assert!(code != 0 && output.is_empty() && errors.contains("compacted"), "{flags}: {output}{errors}");
+    }
+    assert_eq!(watch("--from 3 --debounce 1ms -- cat").1, "shipped");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_that_cannot_show_a_restart_fails_instead_of_dropping_deletions() {
     let mut cluster = Cluster::start(1).await;

@@ -54,11 +54,12 @@ pub enum Change {
         key: Bytes,
         /// The revision of the deletion.
         revision: u64,
-        /// Why the key was deleted; `None` if the watch has skipped changes, or the cluster did not record it.
+        /// Why the key was deleted; `None` if the cluster did not record it.
         cause: Option<DeleteCause>,
     },
     /// Discard your copy: a [`Self::Set`] follows for every key that exists. A watch starts with this if it is
-    /// [`initial`](Watch::initial). It also occurs after the cluster was restored, or after a very long disconnection.
+    /// [`initial`](Watch::initial). Later, it marks a gap: the history no longer has changes that the watch has
+    /// missed, or the cluster was restored.
     Reset,
 }
 
@@ -154,7 +155,7 @@ type Received = (Option<Box<RawWatch>>, Result<v1::WatchResponse, Error>);
 /// A [`Stream`] of the changes of a key or prefix, in order. Set its options before reading from it.
 ///
 /// The watch moves to another node if its node fails, without losing or repeating a change. If it falls behind by more
-/// than the cluster's history, it receives only the latest change of each key; see [`Self::exact`].
+/// than the cluster's history, it yields a [`Change::Reset`] and all keys; see also [`Self::exact`].
 ///
 /// A watch starts when it is first read. To be sure of changes made before that, use [`Self::start`], [`Self::initial`]
 /// or [`Self::resume`].
@@ -201,7 +202,7 @@ impl Watch {
         Self { position: Some(position), ..self }
     }
 
-    /// Fails with [`Error::Compacted`] if the history lacks a change, instead of skipping to the latest values.
+    /// Fails with [`Error::Compacted`] if the history lacks a change, instead of going on with a [`Change::Reset`].
     pub const fn exact(mut self) -> Self {
         self.request.no_coalesce = true;
         self
@@ -230,8 +231,10 @@ impl Watch {
     /// Receives one response, and queues its changes.
     fn poll_response(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
         let receiving = self.receiving.get_or_insert_with(|| {
-            let mut watch =
-                self.idle.take().unwrap_or_else(|| Box::new(self.raw.watch(self.request.clone())));
+            let mut watch = self
+                .idle
+                .take()
+                .unwrap_or_else(|| Box::new(self.raw.watch(self.request.clone()).restarting_at_gaps()));
             async move {
                 let response = watch.follow().await;
                 (Some(watch), response)

@@ -59,8 +59,9 @@ With --mirror, the command gets all keys on stdin, as a JSON object of keys and 
 are left out. After an outage or a restore, it is not run for up to 5 seconds if keys with a lease are missing.
 
 If a node fails, the watch resumes at the next endpoint without missing events. After a long disconnection,
-it may skip intermediate changes, and then prints a warning on stderr. If it cannot tell which keys were
-deleted, as after a restore, it exits with 1. With -w json, --debounce or --mirror, it starts over instead.")]
+it may skip intermediate changes, and then prints a warning on stderr, or fails with --from. If it cannot
+tell which keys were deleted, as after a restore, it exits with 1. With -w json, --debounce or --mirror, it
+starts over instead.")]
 pub struct WatchArgs {
     /// Key to watch; if omitted, watch the given range or all keys
     pub key: Option<OsString>,
@@ -73,7 +74,7 @@ pub struct WatchArgs {
     /// End of the key range (exclusive)
     #[arg(long, value_name = "KEY", value_parser = not_empty(), conflicts_with = "key")]
     pub end: Option<OsString>,
-    /// Start at this revision (0 for new changes only)
+    /// Start at this revision, and fail if the history lacks a change (0 for new changes only)
     #[arg(long, value_name = "REVISION", default_value_t = 0, hide_default_value = true)]
     pub from: u64,
     /// First print the current keys and values
@@ -119,6 +120,8 @@ pub fn watch(args: &WatchArgs) -> Result<(), Failure> {
         from_revision: args.from,
         initial: args.initial,
         prev_kv: args.prev_kv,
+        // Whoever names a revision wants every change since, but a debounced command gets only the last one anyway.
+        no_coalesce: args.from > 0 && args.debounce.is_none(),
         ..Default::default()
     };
     match Target::parse(&args.key, &args.prefix)? {
@@ -138,8 +141,8 @@ pub fn watch(args: &WatchArgs) -> Result<(), Failure> {
 async fn follow(args: &WatchArgs, mut watch: RawWatch) -> Result<(), Failure> {
     let mut has_begun = false;
     let mut is_diff = false;
-    // Whether the consumer may have keys. Revision 1 is the empty store, so a watch from 1 or 2 begins without any.
-    let mut may_have_keys = !args.initial && !(1..=2).contains(&args.from);
+    // Whether the consumer may have keys.
+    let mut may_have_keys = !args.initial;
     let mut batch = FirstBatch::default();
     // The keys of --initial are no burst to wait out.
     let mut burst =

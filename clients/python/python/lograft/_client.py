@@ -253,8 +253,8 @@ class Client(BaseClient):
             initial: Start with a reset and the current state.
             from_revision: Start with the changes of this revision.
             resume: Continue after a revision, or after the `position` of an earlier watch.
-            exact: Raise `CompactedError` if the history lacks a change, instead of skipping to the
-                latest values.
+            exact: Raise `CompactedError` if the history lacks a change, instead of going on with a
+                reset.
         """
         call = self._native.watch(key, False, initial, from_revision, resume, exact)
         return Watch(key, *call.wait())

@@ -92,8 +92,8 @@ class Change(_Keyed):
     """An event of a watch.
 
     After a "reset", discard your copy: a "set" follows for every key that exists. It occurs at the start of
-    an `initial` watch, after a restore, and after a very long disconnection. It has the key "" and
-    revision 0.
+    an `initial` watch. Later, it marks a gap: the history no longer has changes that the watch has missed, or
+    the cluster was restored. It has the key "" and revision 0.
     """
 
     kind: Literal["set", "delete", "reset"]

@@ -38,6 +38,10 @@ pub struct RawWatch {
     retry: Option<Retry>,
     /// Whether the last stream has ended because its node was silent.
     has_timed_out: bool,
+    /// Whether the watch starts over where the node would send a diff.
+    refuses_diffs: bool,
+    /// Whether a snapshot has begun, and is not complete. Its parts look like those of a diff.
+    is_in_snapshot: bool,
 }
 
 /// What a watch's stream yields.
@@ -63,6 +67,8 @@ impl RawClient {
             lineage: None,
             retry: None,
             has_timed_out: false,
+            refuses_diffs: false,
+            is_in_snapshot: false,
         }
     }
 
@@ -93,6 +99,11 @@ impl RawWatch {
     #[must_use]
     pub fn with_silence(self, silence: Duration) -> Self {
         Self { silence, ..self }
+    }
+
+    /// Makes the watch restart with a snapshot if it has missed changes, so that the gap cannot go unnoticed.
+    pub(crate) fn restarting_at_gaps(self) -> Self {
+        Self { refuses_diffs: true, ..self }
     }
 
     /// Waits for the next response, which may be a progress notification without events. A revision above 3 MiB arrives
@@ -205,12 +216,15 @@ impl RawWatch {
                     let known_lineage = Some(response.lineage_id).filter(|lineage| *lineage != 0);
                     let lineage = known_lineage.or(self.lineage);
                     let is_other = |own: Option<u64>, theirs| own.is_some() && own != theirs;
-                    if (is_other(self.cluster, cluster) || is_other(self.lineage, lineage))
-                        && !response.restart
-                    {
+                    let is_replaced = is_other(self.cluster, cluster) || is_other(self.lineage, lineage);
+                    // An empty diff shows that there was nothing to miss.
+                    let is_gap = response.coalesced && !response.events.is_empty() && !self.is_in_snapshot;
+                    if (is_replaced || is_gap && self.refuses_diffs) && !response.restart {
                         self.start_over()?;
                         continue;
                     }
+                    self.is_in_snapshot =
+                        (self.is_in_snapshot || response.restart) && response.complete_revision == 0;
                     self.lineage = if response.restart { known_lineage } else { lineage };
                     self.cluster = cluster;
                     self.request.position.clone_from(&response.position);
@@ -245,7 +259,7 @@ impl RawWatch {
         }
     }
 
-    /// Restarts the watch with a snapshot of the range, because its position belongs to a different cluster.
+    /// Restarts the watch with a snapshot of the range, because its position belongs to a different cluster or is too old.
     fn start_over(&mut self) -> Result<(), Error> {
         self.stream = None;
         if self.request.no_coalesce {

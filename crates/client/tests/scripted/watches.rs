@@ -57,13 +57,17 @@ async fn a_position_never_includes_an_unread_change() {
 }
 
 #[tokio::test]
-async fn a_watch_behind_the_history_skips_to_the_latest_values_unless_it_is_exact() {
+async fn a_watch_behind_the_history_marks_the_gap_with_a_reset_unless_it_is_exact() {
     let (_port, client) = node().await;
+    client.set("kept", "0").await.unwrap();
     let first = client.set("k", "1").await.unwrap();
     client.set("k", "2").await.unwrap();
     let last = client.set("k", "3").await.unwrap();
     client.raw().compact(last).await.unwrap();
-    assert_eq!(read(&mut client.watch("k").resume(first), 1).await, ["k=3"]);
+    assert_eq!(read(&mut client.watch_prefix("k").resume(first), 3).await, ["reset", "k=3", "kept=0"]);
+    let mut idle = client.watch("kept").resume(first).start().await.unwrap();
+    client.delete("kept").await.unwrap();
+    assert_eq!(read(&mut idle, 1).await, ["-kept"], "it has missed nothing");
     let mut exact = client.watch("k").resume(first).exact();
     assert!(matches!(exact.next().await, Some(Err(Error::Compacted(_)))));
     assert_eq!(exact.next().await, None);
@@ -84,4 +88,17 @@ async fn a_watch_ends_after_a_permanent_error() {
     users.restrict("other/").await;
     assert!(matches!(soon(watch.next()).await, Some(Err(Error::Denied(_)))));
     assert_eq!(watch.next().await, None);
+}
+
+#[tokio::test]
+async fn a_snapshot_in_several_responses_is_not_a_gap() {
+    let (_port, client) = node().await;
+    for number in 0..40 {
+        client.set(format!("k{number}"), vec![b'v'; 100_000]).await.unwrap();
+    }
+    let mut watch = client.watch_prefix("k").initial();
+    let changes = read(&mut watch, 41).await;
+    assert_eq!(changes.iter().rposition(|change| change == "reset"), Some(0));
+    client.delete("k1").await.unwrap();
+    assert_eq!(read(&mut watch, 1).await, ["-k1"]);
 }
