@@ -40,7 +40,7 @@ type Fields = &'static [(&'static str, &'static [&'static str])];
 const OMITTED_IF_DEFAULT: Fields = &[
     ("KeyValue", &["lease"]),
     ("DeleteRangeResponse", &["prev_kvs", "more"]),
-    ("WatchResponse", &["coalesced", "restart", "fragment", "lineage_id", "more_prefixes"]),
+    ("WatchResponse", &["coalesced", "restart", "fragment", "lineage_id", "more_prefixes", "ancestors"]),
     ("Event", &["cause"]),
     ("Change", &["cause", "message"]),
     ("Schema", &["overrides"]),

@@ -1,15 +1,17 @@
 //! The client library against real nodes: failover, restore, a load balancer, a suspended machine, and system roots.
 
 use std::fs;
+use std::future::ready;
 use std::net::SocketAddr;
 use std::process::{Command, Stdio};
 
-use lograft_client::{Change, Client, Mirror};
-use lograft_harness::TIMEOUT;
+use lograft_client::{Change, Client, Error, Mirror, Snapshot};
 use lograft_harness::balancer::Balancer;
 use lograft_harness::process::{Cluster, program, run};
+use lograft_harness::{TIMEOUT, until};
 use rustix::process::{Pid, Signal, kill_process};
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
 use crate::processes::backup::restore;
@@ -66,6 +68,98 @@ async fn a_mirror_and_a_registration_follow_failovers_and_a_restore() {
     let restored = mirror.snapshot();
     assert!(restored.get("m/kept").is_some() && restored.get("m/lost").is_none(), "{restored:?}");
     cluster.nodes[0].eventually_gets("service", |value| value == Some("up")).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_mirror_keeps_its_keys_from_an_unrelated_empty_cluster_but_follows_a_restored_one() {
+    let mut cluster = Cluster::start(1).await;
+    let node = &mut cluster.nodes[0];
+    let [backup, file, volume] = ["db", "mirror", "volume"].map(|end| node.data_dir.with_extension(end));
+    assert_eq!(run(&["backup", &backup.display().to_string(), "--endpoints", &node.endpoint()]).0, 0);
+    node.set("m/a", "1").await.expect("a write");
+    let client = connect(&node.endpoint());
+    let mirror = client.mirror("m/").file(&file).await.expect("a mirror");
+    let saved = fs::read(&file).expect("the file");
+    let parsed = async || {
+        let parse = |keys: Snapshot| ready(keys.get("m/a").map(drop).ok_or("a is missing".to_owned()));
+        let copy = file.with_extension("copy");
+        fs::write(&copy, &saved).expect("a copy");
+        client.mirror("m/").file(copy).parse_with(parse).await
+    };
+
+    // The same flags give the new cluster the same id.
+    node.kill();
+    fs::rename(&node.data_dir, &volume).expect("the volume is away");
+    node.start();
+    node.eventually_sets("other", "").await;
+    let is_told = async || mirror.stale().is_some_and(|stale| stale.error.to_string().contains("unrelated"));
+    until("the mirror has seen the new cluster", is_told).await;
+    assert_eq!((mirror.snapshot().len(), fs::read(&file).expect("the file")), (1, saved.clone()));
+    assert!(matches!(parsed().await, Err(Error::Decode(_))), "the file is of another cluster");
+
+    node.kill();
+    fs::remove_dir_all(&node.data_dir).expect("removed");
+    fs::rename(&volume, &node.data_dir).expect("the volume is back");
+    node.start();
+    until("the mirror is current", async || mirror.stale().is_none()).await;
+    assert_eq!(mirror.snapshot().len(), 1);
+
+    node.kill();
+    fs::remove_dir_all(&node.data_dir).expect("removed");
+    assert_eq!(restore(node, &backup).0, 0);
+    node.start();
+    until("the mirror follows", async || mirror.stale().is_none() && mirror.snapshot().is_empty()).await;
+    assert_eq!(parsed().await.expect("the file is of an ancestor").snapshot().len(), 1);
+
+    node.set("m/b", "2").await.expect("a write");
+    until("the mirror has a key", async || mirror.snapshot().len() == 1).await;
+    node.kill();
+    fs::remove_dir_all(&node.data_dir).expect("removed");
+    node.start();
+    node.eventually_sets("m/c", "3").await;
+    until("an unrelated cluster with keys is followed", async || mirror.snapshot().get("m/c").is_some())
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lock_does_not_wait_behind_an_attempt_whose_response_was_lost() {
+    let cluster = Cluster::start(1).await;
+    let node = &cluster.nodes[0];
+    let direct = connect(&node.endpoint());
+    // The first connection delivers the requests, but no response once the lock has a key. Then the node is unreachable.
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let client = connect(&listener.local_addr().expect("an address").to_string());
+    let proxy = async {
+        let (mut from_client, mut to_client) = listener.accept().await.expect("a connection").0.into_split();
+        let (mut from_node, mut to_node) =
+            TcpStream::connect(node.endpoint()).await.expect("a connection").into_split();
+        let responses = async {
+            let mut bytes = Vec::new();
+            while from_node.read_buf(&mut bytes).await.is_ok() && direct.count("job/").await == Ok(0) {
+                to_client.write_all(&std::mem::take(&mut bytes)).await.expect("a write");
+            }
+        };
+        tokio::select! {
+            _ = tokio::io::copy(&mut from_client, &mut to_node) => {}
+            () = responses => {}
+        }
+        drop((from_client, to_client));
+        for _ in 0..5 {
+            drop(listener.accept().await);
+        }
+        loop {
+            let mut near = listener.accept().await.expect("a connection").0;
+            let mut far = TcpStream::connect(node.endpoint()).await.expect("a connection");
+            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut near, &mut far).await });
+        }
+    };
+    tokio::select! {
+        () = proxy => {}
+        lock = timeout(TIMEOUT, client.lock("job").ttl(10 * TIMEOUT)) => {
+            let _lock = lock.expect("the lock is free").expect("a lock");
+            assert_eq!(direct.count("job/").await, Ok(1));
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

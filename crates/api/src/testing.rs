@@ -73,6 +73,7 @@ impl PeerStatus for Isolated {
 /// The configuration of a service without a data directory or an audit log.
 pub fn config(handle: NodeHandle) -> ServiceConfig {
     ServiceConfig {
+        ancestors: Vec::new(),
         buffer_sizes: BufferSizes::new(Budget::default(), handle.limits()),
         handle,
         files: SnapshotFiles::new(Path::new("no such directory"), CLUSTER),

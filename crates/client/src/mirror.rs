@@ -5,6 +5,7 @@ mod file;
 mod follower;
 mod format;
 mod layers;
+mod origin;
 mod parser;
 mod pending;
 
@@ -30,6 +31,7 @@ use crate::{Change, Client, Entry, Error, RawClient, Stale, v1};
 use file::MirrorFile;
 use follower::{FAILOVER_TIME, Follower, holding_back};
 use layers::Layers;
+use origin::Origin;
 pub use parser::ParseRequest;
 
 /// A change copies up to this many entries, if an earlier state is still in use.
@@ -78,7 +80,8 @@ impl MirrorRequest {
     ///
     /// The file is replaced atomically shortly after each change, and only its owner can read it. A denial deletes it.
     /// After a large file, the next one waits for half a second per MiB.
-    /// A file that is corrupt, belongs to another prefix or cannot be written only causes a warning.
+    /// A file that is corrupt, belongs to another prefix or cannot be written only causes a warning. A mirror that reaches
+    /// a cluster while it opens ignores the file of an unrelated one.
     ///
     /// Only an empty file, or one that a mirror has written, is ever replaced or deleted. With anything else at the
     /// path, the request fails with [`Error::Invalid`], and an open mirror warns until the path is free again.
@@ -175,6 +178,9 @@ impl IntoFuture for MirrorRequest {
 ///
 /// After a restore, or an outage of more than about 3 seconds, the owners of leased keys may have to reconnect too. For 5
 /// seconds, a state that lacks such a key is therefore held back, and the mirror stays stale until the key returns.
+///
+/// If the endpoints come to serve an unrelated cluster that has no such keys, as after a node has started without its
+/// volume, the mirror keeps its keys, and is stale until that cluster has one or the first is back.
 ///
 /// Clones share one copy and one watch, which ends when the last clone is dropped or the client is closed.
 ///
@@ -339,6 +345,7 @@ impl<T: Send + Sync + 'static> Mirror<T> {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Snapshot {
     prefix: Bytes,
+    origin: Arc<Origin>,
     revision: u64,
     entries: Map<Bytes, Entry, CHUNK_KEYS>,
 }

@@ -129,6 +129,7 @@ struct Parts {
     monitor: telemetry::monitor::Monitor,
     traffic: telemetry::traffic::Traffic,
     scrubber: cluster::scrub::Scrubber,
+    ancestors: Vec<lograft_types::Instance>,
     version: &'static str,
     etcd_version: String,
     etcd_snapshot_encoder: fn(&Store) -> Encoded,
@@ -148,6 +149,8 @@ pub struct ServiceConfig {
     pub audit_log: Option<Arc<AuditLog>>,
     /// The service's access to the server's ports and peers.
     pub environment: Box<dyn Environment>,
+    /// The clusters from whose data this one was restored or recovered, the latest first.
+    pub ancestors: Vec<lograft_types::Instance>,
     /// The program's version.
     pub version: &'static str,
     /// The version that is reported to etcd's clients and tools.
@@ -181,6 +184,7 @@ impl Service {
             files,
             audit_log,
             environment,
+            ancestors,
             version,
             etcd_version,
             etcd_snapshot_encoder,
@@ -213,6 +217,7 @@ impl Service {
             monitor: telemetry::monitor::Monitor::default(),
             traffic: telemetry::traffic::Traffic::default(),
             scrubber: cluster::scrub::Scrubber::default(),
+            ancestors,
             version,
             etcd_version,
             etcd_snapshot_encoder,

@@ -73,6 +73,7 @@ impl Fixture {
     async fn within(budget: Budget, limits: &Limits) -> Self {
         let (handle, script) = node(*limits);
         let service = Service::new(ServiceConfig {
+            ancestors: Vec::new(),
             etcd_version: String::new(),
             etcd_snapshot_encoder: |_| unreachable!("no test takes a backup for etcd"),
             handle: handle.clone(),

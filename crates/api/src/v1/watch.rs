@@ -66,6 +66,14 @@ pub(crate) fn watch_response(batch: &WatchBatch) -> v1::WatchResponse {
         restart: changes.starts_over,
         position: if batch.is_resumable { changes.position.to_string() } else { String::new() },
         lineage_id: batch.lineage,
+        ancestors: batch
+            .ancestors
+            .iter()
+            .map(|ancestor| v1::ClusterInstance {
+                cluster_id: ancestor.id.get(),
+                lineage_id: ancestor.lineage,
+            })
+            .collect(),
         more_prefixes: batch.ranges as u32 - 1,
     }
 }

@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::State;
 use super::layers::Layers;
+use super::origin::Origin;
 use super::pending::{Pending, Protection};
 use crate::raw::Received;
 use crate::retry::{Retry, wall_clock};
@@ -29,6 +30,10 @@ pub(super) struct Follower {
     state: watch::Sender<State>,
     behind: Arc<Notify>,
     pending: Pending,
+    /// The cluster that the watch follows.
+    origin: Arc<Origin>,
+    /// Whether the mirror is still being opened, so that nobody has seen its keys.
+    is_opening: bool,
     protection: Protection,
 }
 
@@ -45,6 +50,8 @@ impl Follower {
             state,
             behind,
             pending: Pending::default(),
+            origin: Arc::default(),
+            is_opening: true,
             protection: Protection::new(Instant::now()),
         }
     }
@@ -65,6 +72,7 @@ impl Follower {
     }
 
     pub(super) async fn run(mut self, mut retry: Retry, failed_load: Option<Error>) {
+        self.is_opening = false;
         if let Some(error) = failed_load {
             self.protection.interrupt(Instant::now());
             self.recover(error, &mut retry).await;
@@ -84,9 +92,11 @@ impl Follower {
         let mut is_behind = pin!(behind.notified());
         loop {
             let is_holding = self.pending.revision().is_some();
+            let is_abandoned = is_holding && self.is_abandoned();
             if is_holding {
-                self.state.send_modify(|state| state.error = Some(holding_back()));
-                retry.failed("not current", &holding_back());
+                let why = if is_abandoned { abandoned() } else { holding_back() };
+                retry.failed("not current", &why);
+                self.state.send_modify(|state| state.error = Some(why));
             } else {
                 self.state.send_modify(|state| {
                     state.error = None;
@@ -101,7 +111,7 @@ impl Follower {
                     return error;
                 },
                 () = &mut is_behind => return Error::Failed("the cluster is slow to respond".into()),
-                () = sleep_until(grace_end), if is_holding => {
+                () = sleep_until(grace_end), if is_holding && !is_abandoned => {
                     self.publish();
                     // The next revision has begun to arrive, and is published once it is complete.
                     if !self.pending.is_empty() && let Err(error) = self.receive().await {
@@ -176,6 +186,10 @@ impl Follower {
         if let Some(resumed_at) = self.watch.resumed_at() {
             self.protection.extend(resumed_at);
         }
+        // The origin only changes while the keys are replaced, or before a new cluster has any.
+        if response.restart || self.pending.is_reset() || self.state.borrow().snapshot.is_empty() {
+            Arc::make_mut(&mut self.origin).update(&response);
+        }
         self.pending.add(response);
 
         let revision = self.pending.revision();
@@ -183,7 +197,21 @@ impl Follower {
         revision
     }
 
-    /// Shows the pending revision, unless that would lose leased keys which may yet return.
+    /// Whether the pending revision would replace the mirror's keys with those of an unrelated cluster.
+    fn changes_cluster(&self) -> bool {
+        let shown = &self.state.borrow().snapshot;
+        self.pending.is_reset()
+            && !shown.is_empty()
+            && shown.origin.is_foreign_to(&self.origin, self.pending.sets_a_key())
+    }
+
+    /// Whether an unrelated cluster without any of the keys has taken the place of theirs. The mirror may have their last
+    /// copy.
+    fn is_abandoned(&self) -> bool {
+        self.changes_cluster() && !self.pending.sets_a_key()
+    }
+
+    /// Shows the pending revision, unless that would lose keys which may yet return.
     fn publish(&mut self) {
         let Some(revision) = self.pending.revision() else { return };
         let loses_leased_key = || match &self.layers {
@@ -192,7 +220,10 @@ impl Follower {
             Some(layers) => self.pending.through(layers).loses_leased_key(&self.state.borrow().snapshot),
             None => self.pending.loses_leased_key(&self.state.borrow().snapshot),
         };
-        if self.protection.is_active(Instant::now()) && loses_leased_key() {
+        let ignores_file = self.is_opening && self.changes_cluster();
+        if !ignores_file
+            && (self.is_abandoned() || self.protection.is_active(Instant::now()) && loses_leased_key())
+        {
             return;
         }
 
@@ -204,6 +235,7 @@ impl Follower {
             if is_reset || !changes.is_empty() {
                 *version += 1;
             }
+            snapshot.origin = Arc::clone(&self.origin);
             snapshot.revision = revision;
             snapshot.apply(is_reset, changes);
         });
@@ -212,6 +244,13 @@ impl Follower {
 
 pub(super) fn holding_back() -> Error {
     Error::Failed("keys with a lease are missing after an outage or a restore, and may return".into())
+}
+
+fn abandoned() -> Error {
+    Error::Failed(
+        "the endpoints now serve an unrelated cluster without these keys, as after a node has started without its data"
+            .into(),
+    )
 }
 
 fn mark_stale(state: &watch::Sender<State>, retry: &mut Retry, error: Error) {

@@ -1,14 +1,14 @@
 //! The contents of a mirror's file: [`MAGIC`], a version (1 byte), and a body.
 //!
-//! The body is a CRC-32C (4 bytes, little-endian) of the prefixes and the rest, and then a `ListResponse` in protobuf. Up
-//! to release 0.6, a file had only the body.
+//! The body is a CRC-32C (4 bytes, little-endian) of the prefixes and the rest, and then a `ListResponse` in protobuf,
+//! with the [`Origin`] as a further field. Up to release 0.6, a file had only the body.
 
 use std::io::{self, Read};
 
 use bytes::Bytes;
 use prost::Message;
 
-use super::Snapshot;
+use super::{Origin, Snapshot};
 use crate::entry::revision_of;
 use crate::{Entry, v1};
 
@@ -18,7 +18,8 @@ const VERSION: u8 = 1;
 const CHECKSUM_BYTES: usize = 4;
 
 pub(super) fn encode(snapshot: &Snapshot, scope: &[u8]) -> Vec<u8> {
-    let message = encode_list(snapshot.revision, snapshot.iter().map(Entry::to_wire).collect());
+    let mut message = encode_list(snapshot.revision, snapshot.iter().map(Entry::to_wire).collect());
+    message.extend(snapshot.origin.encode_to_vec());
     [MAGIC, &[VERSION], &checksum(scope, &message), &message].concat()
 }
 
@@ -35,7 +36,12 @@ pub(super) fn decode(bytes: &[u8], prefix: Bytes, scope: &[u8]) -> io::Result<Sn
 
     let list = v1::ListResponse::decode(message)?;
     let entries = list.kvs.into_iter().map(Entry::from).map(|entry| (entry.key.clone(), entry)).collect();
-    Ok(Snapshot { prefix, revision: revision_of(list.header), entries })
+    Ok(Snapshot {
+        prefix,
+        origin: Origin::decode(message)?.into(),
+        revision: revision_of(list.header),
+        entries,
+    })
 }
 
 /// Whether a file is empty, or a mirror of any prefix has written it. Of most files, it reads only the start.

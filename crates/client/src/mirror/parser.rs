@@ -83,6 +83,10 @@ impl<T: Send + Sync + 'static> ParseRequest<T> {
                 let error = rejection(&latest, &why, None);
                 let Some(file) = &file else { return Err(error) };
                 let Some((saved, _)) = file.read().await else { return Err(error) };
+                if saved.origin.is_foreign_to(&latest.origin, !latest.is_empty()) {
+                    log.warn("ignoring its file, which has the keys of another cluster");
+                    return Err(error);
+                }
                 let Ok(value) = parse(saved.clone()).await else { return Err(error) };
 
                 let error = rejection(&latest, &why, Some(&saved));

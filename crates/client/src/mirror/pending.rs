@@ -53,6 +53,14 @@ impl Pending {
         !self.is_reset && self.changes.is_empty()
     }
 
+    pub(super) const fn is_reset(&self) -> bool {
+        self.is_reset
+    }
+
+    pub(super) fn sets_a_key(&self) -> bool {
+        self.changes.values().any(|change| matches!(change, Change::Set(_)))
+    }
+
     /// Returns whether the changes replace all keys, and the changes.
     pub(super) fn into_changes(self) -> (bool, BTreeMap<Bytes, Change>) {
         (self.is_reset, self.changes)

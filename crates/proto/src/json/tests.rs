@@ -98,6 +98,7 @@ fn watch() -> v1::WatchResponse {
     let position = "p".into();
     v1::WatchResponse {
         lineage_id: 0,
+        ancestors: Vec::new(),
         more_prefixes: 0,
         header: HEADER,
         events,

@@ -58,7 +58,7 @@ impl Server {
         let has_committed = opened.recovered.committed > LogIndex::ZERO;
         let (actor, peer_queues, parts) = create_actor(&process, meta, opened)?;
         let uploads = parts.start_uploads(&process.config, &mut background)?;
-        let service = parts.client_service(&process, &uploads);
+        let service = parts.client_service(&process, meta, &uploads);
         let (stop_peer_streams, stopping) = watch::channel(false);
         let raft = parts.peer_service(&process, meta, stopping.clone());
 
@@ -197,7 +197,7 @@ impl Parts {
         Uploads::start(config, self.neighbours.clone(), self.handle.clone(), self.reader.clone(), tasks)
     }
 
-    fn client_service(&self, process: &Process, uploads: &Uploads) -> Service {
+    fn client_service(&self, process: &Process, meta: &Meta, uploads: &Uploads) -> Service {
         let environment = ServerEnvironment {
             exposures: exposures(&process.config, &process.lifecycle.tls),
             startup_warnings: startup_warnings(&process.config),
@@ -213,6 +213,7 @@ impl Parts {
             files: self.files.clone(),
             audit_log: process.audit.clone(),
             environment: Box::new(environment),
+            ancestors: meta.ancestors.iter().map(|ancestor| ancestor.instance.clone()).collect(),
             etcd_version: process.config.etcd_version.clone(),
             etcd_snapshot_encoder: lograft_etcd_files::snapshot::encode,
             version: env!("CARGO_PKG_VERSION"),

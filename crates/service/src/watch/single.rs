@@ -57,6 +57,8 @@ pub struct WatchBatch {
     pub header: Header,
     /// Distinguishes clusters that were created with the same flags, and so have the same id; 0 if unknown.
     pub lineage: u64,
+    /// If the watch starts over, the clusters from whose data this one was restored or recovered.
+    pub ancestors: Vec<lograft_types::Instance>,
     /// How many ranges the request has named.
     pub ranges: usize,
     /// The changes, and the watch's resume position after them.
@@ -171,9 +173,11 @@ impl SingleWatch {
         let header = self.watch.feed().present();
         let is_resumable = !self.starts_later || changes.position.newest <= header.revision;
         let lineage = self.watch.feed().lineage();
+        let ancestors = if changes.starts_over { self.watch.service.0.ancestors.clone() } else { Vec::new() };
         Ok(WatchBatch {
             header,
             lineage,
+            ancestors,
             ranges: self.ranges,
             is_resumable,
             size_bytes: size_bytes(&changes.changes),

@@ -256,6 +256,7 @@ fn parse_sse_event(fields: &BTreeMap<String, String>, from_revision: u64) -> v1:
         cause: event["cause"].as_str().and_then(v1::DeleteCause::from_str_name).unwrap_or_default().into(),
     };
     v1::WatchResponse {
+        ancestors: Vec::new(),
         lineage_id: 0,
         more_prefixes: 0,
         header: None,
