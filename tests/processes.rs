@@ -17,6 +17,7 @@ pub(crate) mod corruption;
 mod cors;
 mod deploy;
 mod disk_full;
+mod encodings;
 mod etcd;
 mod etcd_ports;
 mod fd_limit;

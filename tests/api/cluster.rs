@@ -2,6 +2,7 @@
 
 use lograft::client::token;
 use lograft::config::ServerConfig;
+use lograft_harness::balancer::Balancer;
 use lograft_harness::{auth, in_process};
 use prost_reflect::DynamicMessage;
 
@@ -20,7 +21,19 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     pub(crate) async fn start(size: usize, adjust: fn(&mut ServerConfig)) -> Self {
-        let servers = in_process::Cluster::start_adjusted(size, &[], adjust).await;
+        Self::over(in_process::Cluster::start_adjusted(size, &[], adjust).await)
+    }
+
+    /// Starts three nodes. Also returns the proxy through which the last one hears from its peers.
+    pub(crate) async fn start_with_proxy() -> (Self, Balancer) {
+        let mut servers = in_process::Cluster::new(3);
+        let mut proxies = servers.proxy_peers().await;
+        let servers = servers.started(&[], |_| {}).await;
+        let proxy = proxies.remove(&servers.nodes[2].name).expect("each node has a proxy");
+        (Self::over(servers), proxy)
+    }
+
+    fn over(servers: in_process::Cluster) -> Self {
         Self { nodes: servers.nodes.iter().map(|node| Endpoint::new(node.client_port)).collect(), servers }
     }
 

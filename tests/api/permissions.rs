@@ -3,12 +3,12 @@
 //! The protected keys begin with `k`. All data that a denied caller must not learn contains the word `secret`.
 
 mod etcd;
+mod revocation;
 
 use std::collections::BTreeMap;
 
 use lograft::client::token;
 use lograft::proto::v1;
-use lograft_harness::auth::digest;
 use tonic::Code;
 
 use crate::api::call::{Call, Protocol, call, coin, product};
@@ -611,32 +611,4 @@ async fn the_lease_of_another_user_is_denied_and_never_called_expired() {
         assert!(!format!("{failure:?}").contains("secret"), "{failure:?}");
     }
     assert_eq!(owner.expect::<v1::ListResponse>(&call("Kv/List", "prefix:'k'")).await, before);
-}
-
-#[tokio::test]
-async fn a_watch_ends_when_its_permission_is_withdrawn() {
-    let mut cluster = Cluster::start(1, |_| {}).await;
-    cluster.enable_auth().await;
-    let token = token::new();
-    for (withdrawal, expected) in [
-        (format!("set_role{{name:'reader' {}}}", role(ALL & !READ)), Code::PermissionDenied),
-        ("remove_role:'reader'".to_owned(), Code::PermissionDenied),
-        (format!("remove_token{{sha256:'{}'}}", digest(&token)), Code::Unauthenticated),
-        ("remove_user:'reader'".to_owned(), Code::Unauthenticated),
-    ] {
-        cluster.set_user("reader", &role(READ), &token).await;
-        let mut watches = Vec::new();
-        for (protocol, call) in call("Kv/Watch", "prefix:'k/'").encodings() {
-            let opened = cluster.nodes[0].with_token(Some(&token)).open(protocol, &call).await;
-            let mut watch = opened.expect("the watch begins");
-            watch.next().await.expect("the first response");
-            watches.push((protocol, watch));
-        }
-        cluster.change_auth(&withdrawal).await;
-        cluster.run("Kv/Txn", SEED).await;
-        for (protocol, mut watch) in watches {
-            let reply = watch.next().await;
-            assert_eq!(code(&reply), expected, "{protocol:?} after {withdrawal}");
-        }
-    }
 }

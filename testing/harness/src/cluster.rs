@@ -1,5 +1,7 @@
 //! What all clusters share: the files, ports and flags of their nodes, requests to them, and waiting for their state.
 
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -13,6 +15,7 @@ use tempfile::TempDir;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
+use crate::balancer::Balancer;
 use crate::copy::Contents;
 use crate::etcd::Etcd;
 use crate::http::Request;
@@ -146,6 +149,18 @@ impl<R: Runner> Cluster<R> {
             node.proxy_port = Some(delay::start_proxy(node.peer_port, round_trip / 2).await);
         }
         self.list_members();
+    }
+
+    /// Makes the nodes, which must not have started yet, reach each other through proxies. Returns those by member name.
+    pub async fn proxy_peers(&mut self) -> BTreeMap<String, Balancer> {
+        let mut proxies = BTreeMap::new();
+        for node in &mut self.nodes {
+            let proxy = Balancer::start(&[([127, 0, 0, 1], node.peer_port).into()]).await;
+            node.proxy_port = Some(proxy.address.parse::<SocketAddr>().expect("an address").port());
+            proxies.insert(node.name.clone(), proxy);
+        }
+        self.list_members();
+        proxies
     }
 
     /// Updates every node's `--initial-cluster`.

@@ -59,16 +59,20 @@ impl Cluster {
 
     /// Like [`Self::start`], with other internal limits.
     pub async fn start_adjusted(size: usize, flags: &[(&str, &str)], adjust: Adjust) -> Self {
-        let mut cluster = Self::new(size);
-        for node in &mut cluster.nodes {
+        Self::new(size).started(flags, adjust).await
+    }
+
+    /// Like [`Self::start_adjusted`], for nodes that are laid out already.
+    pub async fn started(mut self, flags: &[(&str, &str)], adjust: Adjust) -> Self {
+        for node in &mut self.nodes {
             node.add_flags(&[("election-timeout", "2s"), ("request-timeout", "30s")]);
             node.add_flags(flags);
             node.runner.adjust = Some(adjust);
             node.start().await;
         }
-        let leader = cluster.find("is a ready leader", is_ready_leader).await;
-        cluster.nodes.rotate_left(leader);
-        cluster
+        let leader = self.find("is a ready leader", is_ready_leader).await;
+        self.nodes.rotate_left(leader);
+        self
     }
 
     /// Starts three nodes with the default timeouts, and waits until they serve requests.

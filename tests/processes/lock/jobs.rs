@@ -218,6 +218,26 @@ async fn a_requested_stop_ends_all_parts_and_keeps_the_exit_code() {
 }
 
 #[tokio::test]
+async fn a_job_that_loses_its_lock_while_it_is_stopping_is_killed_and_a_failure() {
+    let cluster = Cluster::start(1).await;
+    let mut job = Job::start(&cluster.nodes[0].endpoint(), "$LOGRAFT lock revoked --ttl 1h -- sh job").await;
+    kill_process(job.pid(), Signal::TERM).expect("it runs");
+    until("all parts have had SIGTERM", async || job.all_parts("terminated")).await;
+    cluster.lograft().revoke(job.lease()).await.expect("the lease exists");
+    job.exits(1).await;
+    assert!(!job.is_running() && job.read("errors").contains("was terminated"), "{}", job.read("errors"));
+
+    // This lease ends before the time that a job has to stop.
+    let proxy = proxy_to(&cluster).await;
+    let mut job = Job::start(&proxy.address, "$LOGRAFT lock cut-off --ttl 4s -- sh job").await;
+    proxy.set_stalled(true);
+    kill_process(job.pid(), Signal::TERM).expect("it runs");
+    let _next = in_time("the lock", connect(&cluster).lock("cut-off").into_future()).await.expect("a lock");
+    assert!(!job.is_running(), "the job overlaps its successor");
+    job.exits(1).await;
+}
+
+#[tokio::test]
 async fn what_a_normal_exit_leaves_running_is_not_signaled() {
     let cluster = Cluster::start(1).await;
     for subcommand in ["lock job", "register k v"] {

@@ -96,3 +96,41 @@ pub(crate) fn convert(
     // The oldest format does not record what is committed.
     Ok((report.meta, Contents::from_converted(store, Revision::EMPTY_STORE)))
 }
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    /// A member learns only later that an entry is committed, and the others may have crashed with it.
+    #[test]
+    fn the_writes_beyond_the_recorded_commit_index_are_kept() {
+        let dir = tempfile::tempdir().unwrap();
+        let archive =
+            concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/fixtures/format-ea2e49bf/cluster.tar.gz");
+        assert!(Command::new("tar").args(["xzf", archive]).current_dir(&dir).status().unwrap().success());
+        for (member, acknowledged) in [("n1", 20), ("n2", 20), ("n3", 10)] {
+            let path = dir.path().join(member);
+            let old = Directory::open(&path).unwrap().meta().unwrap().clone();
+            let repair = Repair::open(HostOs, &path, old.identity(), &old.members, old.added_index).unwrap();
+            let (recorded, _) = repair
+                .replay_rebuilding(
+                    repair.committed().index,
+                    &mut Rebuild::within(Budget::default().capacity_bytes()),
+                )
+                .unwrap();
+            assert!(
+                member != "n2" || recorded.len() < acknowledged,
+                "{member} should not know all to be committed"
+            );
+
+            let target = dir.path().join(format!("{member}.converted"));
+            convert(&path, &old, Budget::default(), &target, |_, _| {}).unwrap();
+            let snapshot =
+                HostOs.list(&target).unwrap().into_iter().find(|name| name.ends_with(".db")).unwrap();
+            let text = std::fs::read_to_string(target.join(snapshot)).unwrap();
+            assert!((0..acknowledged).all(|number| text.contains(&format!("\"k/{number}\""))), "{member}");
+        }
+    }
+}
