@@ -425,3 +425,23 @@ async fn large_page_has_one_meaning_in_every_method() {
         }
     }
 }
+
+#[tokio::test]
+async fn each_large_range_of_a_transaction_is_complete_although_the_client_pauses() {
+    let cluster = Cluster::start(1, |_| {}).await;
+    let node = &cluster.nodes[0];
+    let value = "v".repeat(100_000);
+    for key in (0..80).flat_map(|number| [format!("a/{number}"), format!("b/{number}")]) {
+        node.expect::<()>(&call("Kv/Set", &format!("key:'{key}' value:'{value}'"))).await;
+    }
+    let ranges =
+        "success{request_range{key:'a/' range_end:'a0'}} success{request_range{key:'b/' range_end:'b0'}}";
+    let mut responses = node.open(Protocol::Http, &call("etcd.KV/Txn", ranges)).await.expect("a response");
+    // A node keeps a view for 100 ms. Nothing shows when it has dropped it.
+    tokio::time::sleep(std::time::Duration::from_millis(500)).await;
+    let response: lograft_proto::etcd::etcdserverpb::TxnResponse =
+        responses.next().await.expect("a whole response").transcode_to().expect("its type");
+    let bytes: Vec<_> =
+        response.responses.iter().map(|range| prost::Message::encoded_len(range) / value.len()).collect();
+    assert_eq!(bytes, [80, 80]);
+}

@@ -236,7 +236,8 @@ impl Scanner {
 
     /// Returns the next chunk, and the cursor after it.
     async fn read(&self) -> Result<(Vec<KeyValue>, Cursor), Error> {
-        let store = match self.view.take() {
+        // After a pause, another scan of the transaction may have parked a view of its own range.
+        let store = match self.view.take().filter(|store| store.covers(&self.range)) {
             Some(store) => store,
             None => self.service.await_view(&self.context, std::slice::from_ref(&self.range)).await?,
         };

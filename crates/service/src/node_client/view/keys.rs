@@ -14,8 +14,8 @@ use lograft_types::{LeaseId, Revision};
 use crate::access::authorizer::Permission;
 use crate::offload::KEY_BYTES;
 
-/// A store in which a range looks empty, unless the permission that the read has named covers all of it. That holds
-/// with auth disabled too, so a read that names too little fails its own tests.
+/// A store that shows a range only if the permission that the read has named covers all of it, with auth disabled too.
+/// Reading another range is a bug: a debug build panics, and a release build finds nothing there.
 ///
 /// The methods are those of [`Store`].
 #[derive(Clone, Debug)]
@@ -141,14 +141,23 @@ impl Keys {
 
 /// Reads of keys.
 impl Keys {
-    /// The store, if all of `range` is covered.
+    pub(crate) fn covers(&self, range: &KeyRange) -> bool {
+        range.is_empty()
+            || containing(&self.covered, &range.start).is_some_and(|covering| covering.encloses(range))
+    }
+
     fn within(&self, range: &KeyRange) -> Option<&Store> {
-        let covering = containing(&self.covered, &range.start);
-        (range.is_empty() || covering.is_some_and(|covering| covering.encloses(range))).then_some(&self.store)
+        self.store_if(self.covers(range))
     }
 
     fn at(&self, key: &[u8]) -> Option<&Store> {
-        containing(&self.covered, key).map(|_| &self.store)
+        self.store_if(containing(&self.covered, key).is_some())
+    }
+
+    fn store_if(&self, is_covered: bool) -> Option<&Store> {
+        // This crate's own tests check what a release build does.
+        debug_assert!(is_covered || cfg!(test), "a read should name a permission for all that it reads");
+        is_covered.then_some(&self.store)
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> Option<&StoredValue> {
