@@ -36,7 +36,7 @@ pub use history::Undo;
 use token_source::Authorization;
 pub use token_source::TokenSource;
 pub use watch::RawWatch;
-pub(crate) use watch::Received;
+pub(crate) use watch::{Received, whole_revision};
 
 use crate::lifetime::Lifetime;
 use crate::retry::Logger;

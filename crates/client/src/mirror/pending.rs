@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::Snapshot;
 use super::layers::Layers;
+use crate::raw::whole_revision;
 use crate::{Change, DeleteCause, Entry, v1};
 
 /// How long a mirror keeps leased keys after an outage or a restore.
@@ -33,15 +34,12 @@ impl Pending {
         if response.restart {
             *self = Self { is_reset: true, ..Self::default() };
         }
+        self.revision = whole_revision(&response);
         for change in response.events.into_iter().map(Change::from) {
             if let Change::Set(Entry { key, .. }) | Change::Delete { key, .. } = &change {
                 self.changes.insert(key.clone(), change);
             }
         }
-
-        // In the middle of a revision, a diff or a snapshot, the position is more than a revision.
-        let revision = response.complete_revision;
-        self.revision = (revision != 0 && response.position.parse() == Ok(revision)).then_some(revision);
     }
 
     /// The revision to which the changes lead; `None` in the middle of one.

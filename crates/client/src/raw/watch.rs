@@ -40,7 +40,7 @@ pub struct RawWatch {
     has_timed_out: bool,
     /// Whether the watch starts over where the node would send a diff.
     refuses_diffs: bool,
-    /// Whether a snapshot has begun, and is not complete. Its parts look like those of a diff.
+    /// Whether a snapshot has begun, and has not caught up with the changes made meanwhile. Its parts look like a diff.
     is_in_snapshot: bool,
 }
 
@@ -224,7 +224,7 @@ impl RawWatch {
                         continue;
                     }
                     self.is_in_snapshot =
-                        (self.is_in_snapshot || response.restart) && response.complete_revision == 0;
+                        (self.is_in_snapshot || response.restart) && whole_revision(&response).is_none();
                     self.lineage = if response.restart { known_lineage } else { lineage };
                     self.cluster = cluster;
                     self.request.position.clone_from(&response.position);
@@ -274,6 +274,13 @@ impl RawWatch {
         self.request.from_revision = 0;
         Ok(())
     }
+}
+
+/// Returns the revision whose state a response completes. In the middle of a revision, a diff or a snapshot, there is
+/// none, and the position is more than a number.
+pub(crate) fn whole_revision(response: &v1::WatchResponse) -> Option<u64> {
+    let revision = response.complete_revision;
+    (revision != 0 && response.position.parse() == Ok(revision)).then_some(revision)
 }
 
 /// Returns the lower bound of the watched range.

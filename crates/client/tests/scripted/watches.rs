@@ -2,7 +2,7 @@
 
 use lograft_client::{Change, Error, Watch};
 
-use super::setup::{Users, node, soon};
+use super::setup::{Users, behind_proxy, node, soon};
 
 /// Reads changes, and formats them as `KEY=VALUE`, `-KEY` or `reset`.
 async fn read(watch: &mut Watch, count: usize) -> Vec<String> {
@@ -101,4 +101,36 @@ async fn a_snapshot_in_several_responses_is_not_a_gap() {
     assert_eq!(changes.iter().rposition(|change| change == "reset"), Some(0));
     client.delete("k1").await.unwrap();
     assert_eq!(read(&mut watch, 1).await, ["-k1"]);
+}
+
+#[tokio::test]
+async fn changes_during_a_snapshot_are_not_a_gap_but_a_later_gap_is_one() {
+    let (port, writer) = node().await;
+    let set_all = async |byte: u8| {
+        let mut revision = 0;
+        for number in 0..200 {
+            revision = writer.set(format!("k{number:03}"), vec![byte; 100_000]).await.unwrap();
+        }
+        revision
+    };
+    let resets_until = async |watch: &mut Watch, revision: u64| {
+        let mut resets = 0;
+        while watch.position() != Some(&revision.into()) {
+            resets += usize::from(soon(watch.next()).await.unwrap().unwrap() == Change::Reset);
+        }
+        resets
+    };
+    set_all(b'a').await;
+    let (client, proxy, _log) = behind_proxy(&port).await;
+    let mut watch = client.watch_prefix("k").initial().start().await.unwrap();
+    proxy.set_stalled(true);
+    let revision = set_all(b'b').await;
+    proxy.set_stalled(false);
+    assert_eq!(resets_until(&mut watch, revision).await, 1);
+
+    proxy.set_up(0, false);
+    let revision = set_all(b'c').await;
+    writer.raw().compact(revision).await.unwrap();
+    proxy.set_up(0, true);
+    assert_eq!(resets_until(&mut watch, revision).await, 1);
 }
