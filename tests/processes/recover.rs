@@ -176,3 +176,19 @@ async fn one_of_two_voters_has_every_acknowledged_write() {
     let (code, _, errors) = run(&["backup", &format!("{dir}.db"), "--data-dir", dir]);
     assert_eq!((code, &*errors), (0, ""));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_outage_before_a_recovery_does_not_count_against_the_ttl_of_a_key() {
+    let mut cluster = Cluster::start(1).await;
+    let ttl = std::time::Duration::from_secs(10);
+    lograft_client::Client::from(cluster.lograft()).set("service", "up").ttl(ttl).await.unwrap();
+    cluster.nodes[0].kill();
+    tokio::time::sleep(ttl).await;
+    assert_eq!(recover(&cluster.nodes, &["--yes"]).0, 0);
+    cluster.nodes[0].start();
+    let is_kept = |value: Option<&str>| {
+        assert_eq!(value, Some("up"));
+        true
+    };
+    cluster.nodes[0].eventually_gets("service", is_kept).await;
+}

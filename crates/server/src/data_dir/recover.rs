@@ -506,6 +506,8 @@ fn only_member(old: &Meta, members: &[Member], state: snapshot::SnapshotId) -> M
             feature_level: level::CURRENT,
         }],
         cluster_token: old.cluster_token.clone(),
+        // As in any outage, no client could renew a key meanwhile.
+        keeps_ttls: true,
         ..new
     }
 }

@@ -59,7 +59,7 @@ pub struct Meta {
     /// Unix seconds. A node that then bootstraps alone keeps the time of its bootstrap here.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tentative_since_s: Option<u64>,
-    /// Set by `restore --keep-ttls`.
+    /// Set by `restore --keep-ttls`, and by `recover`.
     #[serde(default, skip_serializing_if = "lograft_types::is_default")]
     pub keeps_ttls: bool,
     /// The secret with which the members authenticate each other; `None` until the node has served.
