@@ -99,3 +99,16 @@ async fn a_compaction_fails_for_as_long_as_any_member_has_a_copy_that_was_set_as
     assert_eq!(status.purged_revision, revision);
     assert_eq!(compact().0, 0);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_runs_but_does_not_answer_fails_a_compaction() {
+    let cluster = Cluster::start(3).await;
+    store_by_mistake(&cluster).await;
+    let leader = cluster.leader().await;
+    let slow = &cluster.nodes[(leader + 1) % 3];
+    slow.freeze();
+    let (code, _, errors) = run(&["compact", "--yes", "--endpoints", &cluster.nodes[leader].endpoint()]);
+    slow.thaw();
+    assert!(code != 0 && errors.contains(&format!("{} cannot be checked", slow.name)), "{errors}");
+    assert!(!errors.contains("outcome unknown"), "{errors}");
+}

@@ -139,6 +139,7 @@ impl Script {
             priority: member.priority,
             rejoin_times_ms: Vec::new(),
             rejoin_waits_for: None,
+            is_connected: false,
         });
         self.state.lock().unwrap().members = statuses.collect();
     }

@@ -66,9 +66,9 @@ pub trait Environment: Debug + Send + Sync {
         false
     }
 
-    /// Returns the paths of the copies of its data that this node has set aside.
-    fn set_aside(&self) -> BoxFuture<'static, Vec<String>> {
-        Box::pin(async { Vec::new() })
+    /// Looks at this node's disk, on which a snapshot would take `state_bytes`.
+    fn own_leftovers(&self, _state_bytes: u64) -> BoxFuture<'static, Leftovers> {
+        Box::pin(async { Leftovers::default() })
     }
 
     /// Asks `member` what keeps discarded values in its files. Fails like [`Self::probe`].

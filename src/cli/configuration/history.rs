@@ -294,7 +294,8 @@ Examples:
   lograft compact              discard all history, for example to purge a deleted secret
   lograft compact 812 --yes    discard the history before revision 812, without asking
 
-History is bounded automatically, so routine compaction is not needed. Compaction cannot be undone.")]
+History is bounded automatically, so routine compaction is not needed. Compaction cannot be undone.
+If a running member's files still hold the discarded values, the command names them, and exits with 1.")]
 pub struct CompactArgs {
     /// Oldest revision that stays readable [default: the current revision]
     #[arg(value_parser = parse_revision)]

@@ -205,6 +205,8 @@ impl Error {
                 Self::ConditionFailed { found, message: status.message().to_owned() }
             }
             Some(rejection) if is_certain || is_early(status) => rejection,
+            // The message says what was done, and what was not.
+            Some(rejection) if reason(status) == Some(Reason::PurgeIncomplete) => rejection,
             _ if is_certain => Self::Failed(status.into()),
             _ if status.metadata().contains_key(OUTCOME) => Self::UnknownOutcome(status.into()),
             _ => Self::unknown(address, failure),

@@ -137,6 +137,8 @@ pub struct MemberStatus {
     /// On the leader: why a node with an empty directory has not replaced this member yet, and what the operator can
     /// do.
     pub rejoin_waits_for: Option<String>,
+    /// Whether this node has a connection to the member, or has recently heard from it.
+    pub is_connected: bool,
 }
 
 /// The status of `member` within `membership`, as seen by this node.
@@ -187,6 +189,7 @@ pub(crate) fn member_status(
         priority: member.priority,
         rejoin_times_ms: member.rejoin_times_ms.clone(),
         rejoin_waits_for: None,
+        is_connected: view.is_connected(id),
     }
 }
 

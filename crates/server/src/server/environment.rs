@@ -69,12 +69,18 @@ impl Environment for ServerEnvironment {
         self.exposures.iter().flat_map(Exposure::warnings).chain(self.startup_warnings.clone()).collect()
     }
 
-    fn set_aside(&self) -> BoxFuture<'static, Vec<String>> {
+    fn own_leftovers(&self, state_bytes: u64) -> BoxFuture<'static, Leftovers> {
         let data_dir = self.data_dir.clone();
         let etcd_wal_dir = self.etcd_wal_dir.clone();
-        let find = move || match set_aside::find(&data_dir, &etcd_wal_dir) {
-            Ok(paths) => paths.iter().map(|path| path.display().to_string()).collect(),
-            Err(error) => vec![format!("whatever is in {} (cannot list it: {error})", data_dir.display())],
+        let find = move || Leftovers {
+            is_disk_full: lograft_os::file_system::free_bytes(&data_dir)
+                .is_some_and(|free| free < state_bytes),
+            set_aside: match set_aside::find(&data_dir, &etcd_wal_dir) {
+                Ok(paths) => paths.iter().map(|path| path.display().to_string()).collect(),
+                Err(error) => {
+                    vec![format!("whatever is in {} (cannot list it: {error})", data_dir.display())]
+                }
+            },
         };
         blocking(find).boxed()
     }
@@ -157,8 +163,13 @@ impl crate::peer::service::StatusSource for OwnStatus {
                 .encode_to_vec());
             }
             let status = service.status_for_peer().await.map_err(|error| error.message().to_owned())?;
-            let set_aside = if wanted.set_aside { service.set_aside_for_peer().await } else { Vec::new() };
-            Ok(v1::StatusResponse { set_aside, ..status_response(status) }.encode_to_vec())
+            let mut status = status_response(status);
+            if wanted.set_aside {
+                let leftovers = service.own_leftovers().await.map_err(|error| error.message().to_owned())?;
+                status.disk_full = leftovers.is_disk_full;
+                status.set_aside = leftovers.set_aside;
+            }
+            Ok(status.encode_to_vec())
         })
     }
 }

@@ -63,20 +63,32 @@ impl Service {
     }
 
     async fn leftovers(&self, status: &Status) -> Vec<String> {
-        let environment = &self.0.environment;
         let describe = async |member: &MemberStatus| {
-            let leftovers = if member.id == status.header.node {
-                Leftovers { is_disk_full: status.disk_full, set_aside: environment.set_aside().await }
+            let is_own = member.id == status.header.node;
+            let leftovers = if is_own {
+                self.own_leftovers().await.map_err(|error| error.message().to_owned())
             } else {
-                environment.leftovers(status.header, member.clone()).await.unwrap_or_default()
+                self.0.environment.leftovers(status.header, member.clone()).await
             };
-            leftovers.describe(&member.name)
+            match leftovers {
+                Ok(leftovers) => leftovers.describe(&member.name),
+                Err(why) if is_own || member.is_connected => {
+                    vec![format!("{} cannot be checked: {why}", member.name)]
+                }
+                Err(_) => Vec::new(),
+            }
         };
         join_all(status.members.iter().map(describe).collect::<Vec<_>>()).await.concat()
     }
 
-    /// Returns the paths of the copies that this node has set aside, for a peer that the peer port has authenticated.
-    pub async fn set_aside_for_peer(&self) -> Vec<String> {
-        self.0.environment.set_aside().await
+    /// Returns what keeps discarded values in this node's files. The caller must have authenticated an operator or a peer.
+    ///
+    /// # Errors
+    /// Fails if the node has stopped.
+    pub async fn own_leftovers(&self) -> Result<Leftovers, Error> {
+        let status = self.handle().status().await?;
+        // The status learns only after a second that the disk has filled.
+        let found = self.0.environment.own_leftovers(status.state_bytes).await;
+        Ok(Leftovers { is_disk_full: found.is_disk_full || status.disk_full, ..found })
     }
 }
