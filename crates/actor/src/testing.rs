@@ -310,6 +310,7 @@ impl State {
             auto_finalize_in_ms: None,
             is_finalizing: false,
             peer_auth_obstacle: None,
+            awaits_proofs: false,
             has_data: true,
             vote: lograft_node::health::readiness::Vote::Voter,
             configuration_index: LogIndex::new(2),

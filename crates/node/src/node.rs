@@ -596,6 +596,7 @@ impl Node {
             auto_finalize_in_ms: self.finalize_timer.left_ms(),
             is_finalizing: committed.index > LogIndex::ZERO && latest.feature_level > committed.feature_level,
             peer_auth_obstacle: identity::check_proofs(view!(self)).err(),
+            awaits_proofs: identity::awaits_proofs(view!(self)),
             has_data: self.lag_monitor.has_data(self.applied()),
             vote: Vote::new(self.config.identity.node, committed, latest),
             configuration_index: committed.index,

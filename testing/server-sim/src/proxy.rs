@@ -56,8 +56,10 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
             change(&client, next).await;
         }
     })?;
-    cluster.run_for(REPORTS)?;
     for &node in &nodes {
+        // A node that has just started has had no report yet.
+        cluster.kill(node, true);
+        cluster.calm()?;
         let reason = cluster.wait("enabling is answered", enable(operator(cluster, node)))?;
         require!(reason == Some(Reason::WouldLockOut), "enabling was not refused, although no proof arrives");
     }

@@ -80,6 +80,8 @@ pub struct Status {
     pub is_finalizing: bool,
     /// Which running member would refuse which other one if authentication were enabled, and what to do about it.
     pub peer_auth_obstacle: Option<String>,
+    /// Whether that is not known yet, because a member has just connected.
+    pub awaits_proofs: bool,
     /// Whether the state is one that this member has had before, or is as new as the leader's was when they first met.
     /// It may be stale, but it is not the beginning of a copy.
     pub has_data: bool,

@@ -167,7 +167,8 @@ struct PeerRecord {
     watermark: DiskWatermark,
     /// When the peer's last message arrived; `None` once a connection to it has broken.
     last_contact_ms: Option<u64>,
-    proofs: Proofs,
+    /// `None` until the peer has reported since its last handshake.
+    proofs: Option<Proofs>,
 }
 
 impl Peers {
@@ -214,7 +215,7 @@ impl Peers {
         let (watermark, last_contact_ms) =
             known.filter(|known| known.0.incarnation == watermark.incarnation).unwrap_or((watermark, None));
         let handshake = self.handshakes;
-        let proofs = Proofs::default();
+        let proofs = None;
         self.records.insert(id, PeerRecord { handshake_info, handshake, watermark, last_contact_ms, proofs });
         self.members_changed(memberships);
     }
@@ -267,13 +268,13 @@ impl Peers {
 
     pub(crate) fn record_proofs(&mut self, id: NodeId, proofs: Proofs) {
         if let Some(known) = self.records.get_mut(&id) {
-            known.proofs = proofs;
+            known.proofs = Some(proofs);
         }
     }
 
     /// The last report of peer `id` since its last handshake.
     pub(crate) fn proofs(&self, id: NodeId) -> Option<&Proofs> {
-        self.records.get(&id).map(|known| &known.proofs)
+        self.records.get(&id)?.proofs.as_ref()
     }
 
     /// Records that a connection to node `id` broke, so its process may have exited.

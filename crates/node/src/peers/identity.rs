@@ -53,6 +53,12 @@ pub(crate) fn requires_peer_auth(view: ClusterView<'_>, store: &Store) -> bool {
     is_alone || Feature::Dialback.is_enabled_at(level)
 }
 
+/// Whether a running member has yet to send what [`check_proofs`] needs.
+pub(crate) fn awaits_proofs(view: ClusterView<'_>) -> bool {
+    let mut peers = view.latest().members.iter().map(|member| member.id).filter(|id| *id != view.id());
+    peers.any(|id| view.is_connected(id) && view.peers.proofs(id).is_none())
+}
+
 /// Checks that the running members would accept each other's calls if authentication were enabled.
 pub(crate) fn check_proofs(view: ClusterView<'_>) -> Result<(), String> {
     for member in view.latest().members.iter().filter(|member| view.is_connected(member.id)) {

@@ -409,12 +409,16 @@ impl Raft for RaftService {
         self.actor.report(Event::PeerMemory { envelope, capacity_bytes }).await.map_err(gone)?;
 
         let contacts = &self.handshake_info.contacts;
-        contacts.record_proof(envelope.from, self.dialback.caller(request.extensions()).is_proven());
+        let is_proven = self.dialback.caller(request.extensions()).is_proven();
+        contacts.record_proof(envelope.from, is_proven);
         let proofs = Proofs {
             is_unproven: contacts.unproven().contains(&envelope.from),
             unproven: message.unproven_members.iter().take(MAX_MEMBERS).copied().map(NodeId::new).collect(),
         };
-        self.actor.report(Event::PeerProofs { envelope, proofs }).await.map_err(gone)?;
+        // Before this node has dialed the sender, a missing proof means nothing.
+        if is_proven || proofs.is_unproven {
+            self.actor.report(Event::PeerProofs { envelope, proofs }).await.map_err(gone)?;
+        }
         Ok(Response::new(v1::CompareHashesResponse {}))
     }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use lograft_admission::tenants::Tenant;
 use lograft_kv::{
@@ -11,6 +12,7 @@ use lograft_kv::{
 use lograft_node::{Consistency, Header, ResponseBody};
 use lograft_os::clock::{date, now_s};
 use lograft_types::{Reason, token};
+use tokio::time::{Instant, sleep};
 
 use crate::access::authorizer::{Freshness, Permission};
 use crate::access::principal::{Denial, Principal};
@@ -131,7 +133,15 @@ impl Service {
         if self.0.node.auth().is_some() {
             return Ok(());
         }
-        match self.handle().status().await?.peer_auth_obstacle {
+        // Members report once a second. One that stays silent for longer does not count as running.
+        let deadline = Instant::now() + Duration::from_secs(3);
+        let mut status = self.handle().status().await?;
+        while status.awaits_proofs && Instant::now() < deadline {
+            sleep(Duration::from_millis(50)).await;
+            status = self.handle().status().await?;
+        }
+
+        match status.peer_auth_obstacle {
             Some(why) => Err(Error::rejected(Reason::WouldLockOut, format!("not applied: {why}"))),
             None => Ok(()),
         }
