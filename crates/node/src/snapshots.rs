@@ -50,6 +50,10 @@ pub const RETAINED_SNAPSHOTS: usize = 2;
 /// The size of the entries appended since the newest snapshot is subtracted from that allowance, because the log will
 /// grow as much again before the next compaction.
 const TAIL_DIVISOR: u64 = 5;
+
+/// The history gives way this many seconds before the disk would refuse writes, because an eviction takes a measurement
+/// and a commit.
+const FORESIGHT_S: u64 = 3;
 /// The lowest rate limit for writing a snapshot, in bytes per second: a fraction of a modest disk's throughput.
 const MIN_FILE_BYTES_PER_S: u64 = 32 << 20;
 /// The rate limit lets any snapshot be written within this many seconds. A load that begins meanwhile would otherwise
@@ -131,6 +135,8 @@ pub(crate) struct Snapshots {
     drops_spares: bool,
     /// Whether the last measurement found too little space for the next snapshot.
     was_short: bool,
+    /// See [`Self::missing_bytes`].
+    missing_bytes: Option<u64>,
     /// The bytes of entries appended to the log in the current second and in the previous second.
     appended_bytes: (u64, u64),
 }
@@ -603,6 +609,11 @@ impl Snapshots {
         self.space_is_critical
     }
 
+    /// If writes are refused, or will be within seconds at their present rate: the space that the next snapshot lacks now.
+    pub(crate) const fn missing_bytes(&self) -> Option<u64> {
+        self.missing_bytes
+    }
+
     /// How many snapshots to keep.
     const fn retention_count(&self) -> usize {
         if self.drops_spares { 1 } else { RETAINED_SNAPSHOTS }
@@ -640,7 +651,13 @@ impl Snapshots {
         self.space_is_critical = free_bytes < needed_bytes + needed_bytes / 2;
         let is_short = free_bytes < needed_bytes;
         let was_short = std::mem::replace(&mut self.was_short, is_short);
-        let refuses = is_short && (was_short || free_bytes + self.spare_bytes(view.raft) < needed_bytes);
+        let usable_bytes = free_bytes.saturating_add(if was_short { 0 } else { self.spare_bytes(view.raft) });
+        let refuses = usable_bytes < needed_bytes;
+
+        // Each byte that is written takes space in the log, and in the next snapshot.
+        let coming_bytes = 2 * FORESIGHT_S * self.growth_per_second();
+        self.missing_bytes =
+            (usable_bytes < needed_bytes + coming_bytes).then(|| needed_bytes.saturating_sub(usable_bytes));
 
         // The spares return only once there is space for the older snapshot, and for the log that follows it.
         self.drops_spares = is_short || self.drops_spares && free_bytes < needed_bytes + 2 * file_bytes;

@@ -154,7 +154,8 @@ impl Node {
             view!(self),
         );
         let needs_space = self.snapshots.space_is_critical() || self.space_blocker().is_some();
-        if self.trim_history(Trigger::Disk { needs_space }, effects) {
+        let missing_bytes = self.snapshots.missing_bytes();
+        if self.trim_history(Trigger::Disk { needs_space, missing_bytes }, effects) {
             tracing::warn!(node = %self.config.name, "discarding history to free space on a full disk");
         }
     }

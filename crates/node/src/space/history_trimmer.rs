@@ -11,6 +11,7 @@
 //! | tick | the store has history to evict, but no entry to apply | a no-op, which carries the time |
 //! | disk | keys were deleted on a full disk, and their values fill the history | `EvictHistory`, all of it |
 //! | disk | space is short, and recent revisions make the history large | `EvictHistory`, the older half |
+//! | disk | writes are about to be refused, and the next snapshot would fit without the history | `EvictHistory`, the older half |
 
 use std::collections::VecDeque;
 
@@ -51,7 +52,11 @@ pub(crate) enum Trigger {
         is_idle: bool,
     },
     /// The free disk space was measured.
-    Disk { needs_space: bool },
+    Disk {
+        needs_space: bool,
+        /// If writes are about to be refused, how much space the next snapshot lacks.
+        missing_bytes: Option<u64>,
+    },
 }
 
 /// See the [module](self).
@@ -94,9 +99,9 @@ impl HistoryTrimmer {
                 }
                 (is_idle && store.is_eviction_due(wall_clock_ms)).then_some(Command::Noop)
             }
-            Trigger::Disk { needs_space } => {
-                self.eviction(store, needs_space).map(|through| Command::EvictHistory { through })
-            }
+            Trigger::Disk { needs_space, missing_bytes } => self
+                .eviction(store, needs_space, missing_bytes)
+                .map(|through| Command::EvictHistory { through }),
         }
     }
 
@@ -146,7 +151,7 @@ impl HistoryTrimmer {
 
     /// Returns the revision to evict through. The history is part of every snapshot, so without this, deleting would
     /// free no space, and overwriting a few keys could fill a small disk.
-    fn eviction(&mut self, store: &Store, needs_space: bool) -> Option<Revision> {
+    fn eviction(&mut self, store: &Store, needs_space: bool, missing_bytes: Option<u64>) -> Option<Revision> {
         let is_deleting = std::mem::take(&mut self.has_deleted);
         let due = std::mem::replace(&mut self.deleted_through, is_deleting.then(|| store.revision()));
         if let Some(through) = due
@@ -159,7 +164,9 @@ impl HistoryTrimmer {
         let history = store.history_status();
         let is_large = history.size_bytes / 3 > history.old_limit_bytes / 2;
         let middle = Revision::new(history.floor.next().get().midpoint(store.revision().get()));
-        (needs_space && is_large).then_some(middle)
+        let blocks_writes =
+            missing_bytes.is_some_and(|missing| store.history_line_bytes() >= missing.max(MIN_EVICTED_BYTES));
+        (needs_space && is_large || blocks_writes).then_some(middle)
     }
 }
 
@@ -248,8 +255,23 @@ mod tests {
     }
 
     fn measure_twice(trimmer: &mut HistoryTrimmer, store: &Store) -> [Option<Command>; 2] {
-        [Trigger::Disk { needs_space: false }; 2]
+        [Trigger::Disk { needs_space: false, missing_bytes: None }; 2]
             .map(|trigger| trimmer.due(trigger, store, &NodeSettings::default(), &Tuning::default()))
+    }
+
+    #[test]
+    fn a_history_gives_way_to_writes_only_if_that_makes_the_next_snapshot_fit() {
+        let mut store = Store::new();
+        for _ in 0..9 {
+            apply(&mut store, &set(MIB), 1000);
+        }
+        for (missing_mib, evicts) in [(None, false), (Some(0), true), (Some(7), true), (Some(20), false)] {
+            let trigger =
+                Trigger::Disk { needs_space: true, missing_bytes: missing_mib.map(|mib: u64| mib << 20) };
+            let due =
+                HistoryTrimmer::default().due(trigger, &store, &NodeSettings::default(), &Tuning::default());
+            assert_eq!(due.is_some(), evicts, "{missing_mib:?} MiB");
+        }
     }
 
     #[test]
