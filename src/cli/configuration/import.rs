@@ -344,6 +344,11 @@ impl Job<'_> {
         if contents.protects_permanent_keys {
             check_new_deadlines(&plan)?;
         }
+        let expiring = plan
+            .new_deadlines
+            .iter()
+            .map(|key| format!("warning: {} is permanent, and will expire", quote_key(key)));
+        print_first(&expiring.collect::<Vec<_>>());
         for key in &plan.expired {
             Omission::Ended.report(key);
         }

@@ -172,3 +172,18 @@ async fn a_permanent_key_gets_a_deadline_from_a_copy_or_move_only_with_a_flag() 
     store.ok("cp canary/ app/ --prefix", "");
     assert_eq!([store.minutes_left("app/limit").await, store.minutes_left("app/new").await], [Some(120); 2]);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_undo_of_a_promotion_returns_each_permanent_key_to_its_source() {
+    let store = Store::start(&[]).await;
+    store.client.set("canary/kept", "1").await.expect("a write");
+    store.client.set("canary/brief", "2").ttl(HOUR).await.expect("a write");
+    let report = store.ok("mv canary/ app/ --prefix --permanent", "");
+    for command in report.split_once("to undo this, run: ").expect("an undo command").1.lines() {
+        finish(store.spawn(&format!("{} --yes", command.trim_start_matches("lograft ")), ""));
+    }
+    assert_eq!(store.pairs("").await, pairs(&[("canary/kept", "1")]));
+
+    let (code, _, warning) = finish(store.spawn("import -", expiring("canary/kept", "2100-01-01T00:00:00Z")));
+    assert!(code == 0 && warning.contains("canary/kept is permanent, and will expire"), "{warning}");
+}

@@ -28,9 +28,10 @@ Examples:
   lograft cp dev/ prod/ --prefix --exclude db     leave prod/db and the keys below it alone
   lograft mv app/old app/new                      rename one key
   lograft mv canary/a/ prod/ --prefix --permanent promote the overrides of a canary
+
 Up to 10,000 writes and 2 MiB are atomic; moving a key takes two writes, which are never separated. The command
-stops with exit code 8 if another client changes a key that the plan replaces or removes or, if it is atomic and no
-source key has a lease or a TTL, sets one. The output ends with the command that undoes it.
+stops with exit code 8 if another client changes a key that the plan replaces or removes. If it is atomic, and no
+source key has a lease or a TTL, a new key in the source stops it too. The output ends with the command that undoes it.
 
 A key with a TTL keeps its deadline, and replaces a permanent key only with --permanent or --keep-ttls. Keys of
 granted leases, such as locks, are left out and named, and the command fails rather than overwrite one. --delete
@@ -120,8 +121,8 @@ pub async fn copy(args: &CopyArgs, operation: Operation) -> Result<(), Failure> 
     contents.remove_excluded()?;
     let shared = &source[..source.iter().zip(target).take_while(|(one, other)| one == other).count()];
     let mut ctrl_c = CtrlC::listen()?;
-    // An undo cannot restore a source that had a TTL, but it can take back a promotion.
-    let is_promotion = args.permanent && contents.sources.values().any(|source| source.lease().is_some());
+    // An undo cannot restore a source that had a TTL, but it can take back a promotion. A permanent source must return.
+    let is_promotion = args.permanent && contents.sources.values().all(|source| source.lease().is_some());
     let undoes_source = operation == Operation::Move && !is_promotion;
     let scopes: &[_] = if undoes_source { &[source, target] } else { &[target] };
     // One undo is atomic, but needs the permission for a prefix of both.

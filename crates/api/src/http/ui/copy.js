@@ -135,6 +135,8 @@ export function copyDialog(source, isMove, changed) {
   const dialog = openDialog(`${verb} ${showKey(source)}`);
   const [field, readTarget] = folderField("To the folder", source);
   const prune = checkbox("Delete the keys there that this folder lacks");
+  const permanent = checkbox("Write the keys without their TTLs");
+  const keepsTtls = checkbox("Let a key with a TTL replace a permanent one, which then expires");
 
   async function review() {
     const target = readTarget();
@@ -152,6 +154,12 @@ export function copyDialog(source, isMove, changed) {
       throw new Error("nothing was changed: this folder is empty, or each key belongs to a granted lease");
     const held = data.find(({ there }) => there?.isGranted);
     if (held) throw heldError(target + held.name);
+    if (permanent.control.checked) for (const kv of heres) kv.deadline = undefined;
+    const expiring = data.find(({ here, there }) => here?.deadline !== undefined && there && !there.lease);
+    if (expiring && !keepsTtls.control.checked)
+      throw new Error(
+        `nothing was changed: ${showKey(target + expiring.name)} is permanent, but its source has a TTL: check a box`,
+      );
     const omitted = rows.filter((row) => isOmitted(row) && (row.here || prune.control.checked));
     const omittedKeys = omitted.map(({ name, here }) => (here ? source : target) + name);
     const skipped = omittedList(omittedKeys, "with a lease");
@@ -195,5 +203,8 @@ export function copyDialog(source, isMove, changed) {
     });
   }
 
-  dialog.show({ body: [field, !isMove && prune], actions: [{ label: "Review", run: review, isAbortable: true }] });
+  dialog.show({
+    body: [field, !isMove && prune, permanent, keepsTtls],
+    actions: [{ label: "Review", run: review, isAbortable: true }],
+  });
 }
