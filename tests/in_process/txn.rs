@@ -93,3 +93,39 @@ async fn a_list_without_a_limit_is_complete_or_the_transaction_changes_nothing()
         (lograft::client::Outcome::NotApplied, Ok(1500))
     );
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_option_cuts_a_list_without_a_limit() {
+    let cluster = Cluster::start(1, &[]).await;
+    let client = lograft::client::Client::from(cluster.lograft());
+    for batch in 0..11 {
+        (0..100).fold(client.txn(), |txn, key| txn.set(format!("{batch}/{key}"), "v")).await.unwrap();
+    }
+    let plain = v1::ListRequest::default();
+    for list in [
+        v1::ListRequest { reverse: true, ..plain.clone() },
+        v1::ListRequest { keys_only: true, ..plain.clone() },
+        v1::ListRequest { serializable: true, ..plain.clone() },
+        v1::ListRequest { large_page: true, ..plain.clone() },
+        v1::ListRequest { min_mod_revision: 1, start_after: "!".into(), ..plain.clone() },
+        v1::ListRequest { sort: v1::list_request::Sort::Version.into(), ..plain },
+    ] {
+        // A transaction that only reads takes another path.
+        for writes in [
+            vec![],
+            vec![op(v1::op::Op::Delete(v1::DeleteRequest { key: "x".into(), ..Default::default() }))],
+        ] {
+            let success = [vec![op(v1::op::Op::List(list.clone()))], writes].concat();
+            let result = client
+                .raw()
+                .txn(v1::TxnRequest { success, ..Default::default() })
+                .await
+                .unwrap()
+                .results
+                .remove(0)
+                .result;
+            let Some(v1::op_result::Result::List(page)) = result else { panic!("{result:?}") };
+            assert_eq!((page.kvs.len(), page.more), (1100, false), "{list:?}");
+        }
+    }
+}

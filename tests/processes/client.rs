@@ -122,6 +122,24 @@ async fn a_mirror_keeps_its_keys_from_an_unrelated_empty_cluster_but_follows_a_r
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_file_of_a_mirror_replaces_invalid_keys_only_of_its_own_cluster() {
+    let clusters = [Cluster::start(1).await, Cluster::start(1).await];
+    let [own, other] = clusters.each_ref().map(|cluster| connect(&cluster.nodes[0].endpoint()));
+    let file = clusters[0].nodes[0].data_dir.with_extension("mirror");
+    let open = async |client: &Client| {
+        let parse = |keys: Snapshot| ready(keys.get("m/valid").map(drop).ok_or("invalid".to_owned()));
+        client.mirror("m/").file(&file).parse_with(parse).await.map(|mirror| mirror.snapshot().len())
+    };
+    own.set("m/valid", "").await.expect("a write");
+    assert_eq!(open(&own).await, Ok(1));
+    for client in [&own, &other] {
+        client.txn().delete("m/valid").set("m/a", "").set("m/b", "").await.expect("a write");
+    }
+    assert!(matches!(open(&other).await, Err(Error::Decode(_))));
+    assert_eq!(open(&own).await, Ok(1));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lock_does_not_wait_behind_an_attempt_whose_response_was_lost() {
     let cluster = Cluster::start(1).await;
     let node = &cluster.nodes[0];

@@ -419,6 +419,20 @@ async fn doctor_fails_for_a_backup_that_has_never_worked_and_not_for_an_outage()
     assert_eq!(doctor(node).await, (false, false), "a restart during an outage");
 }
 
+#[tokio::test]
+async fn a_backup_that_has_worked_does_not_vouch_for_another_url() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = start(1, &url_of(dir.path()), &[]).await;
+    let node = &mut cluster.nodes[0];
+    backed_up(node, "k", "v").await;
+    assert_eq!(node.terminate().code(), Some(0));
+    node.flags.clear();
+    node.add_flags(&[("backup-url", &url_of(&node.log_path().join("below-a-file")))]);
+    node.start();
+    until("an upload fails", async || backup_status(node).await.error.contains("below-a-file")).await;
+    assert!(backup_status(node).await.never_worked);
+}
+
 /// A change of the state machine that alters the effect of an old entry fails here, because the state hashes differ.
 #[test]
 fn the_backups_of_all_versions_can_be_replayed() {

@@ -37,3 +37,21 @@ pub fn find(data_dir: &Path, etcd_wal_dir: &Path) -> io::Result<Vec<PathBuf>> {
     }
     Ok(paths)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn etcds_segments_are_found_wherever_its_log_was() {
+        let [data, elsewhere] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        for wal_dir in [data.path().join("wal"), elsewhere.path().join("wal")] {
+            assert!(find(data.path(), &wal_dir).unwrap().is_empty());
+            std::fs::create_dir(&wal_dir).unwrap();
+            std::fs::write(wal_dir.join("0-0.wal"), "a stub").unwrap();
+            assert!(find(data.path(), &wal_dir).unwrap().is_empty());
+            std::fs::write(wal_dir.join("0-0.wal.etcd"), "").unwrap();
+            assert_eq!(find(data.path(), &wal_dir).unwrap(), [wal_dir.join("*.wal.etcd")]);
+        }
+    }
+}

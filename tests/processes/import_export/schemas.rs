@@ -143,3 +143,17 @@ async fn permissions_come_first_and_a_refusal_reveals_nothing_unreadable() {
     let errors = finish(store.spawn("set app/db/host h --token-file writer", "")).2;
     assert!(errors.contains("does not fit") && !errors.contains("port"), "{errors}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_user_who_may_write_all_keys_of_a_schema_but_not_read_them_does_not_see_it() {
+    let store = checked_store().await;
+    for (name, permission) in [("root", "--operator"), ("writer", "--write ''")] {
+        store.ok(&format!("role set {name} {permission}"), "");
+        store.ok(&format!("user set {name} {name}"), "");
+        store.ok(&format!("token new {name} {name}"), "");
+    }
+    store.ok("auth enable --token-file root", "");
+    assert_eq!(store.ok("schema list --token-file writer", ""), "");
+    let errors = finish(store.spawn("set app/db/host h --token-file writer", "")).2;
+    assert!(errors.contains("does not fit") && !errors.contains("port"), "{errors}");
+}

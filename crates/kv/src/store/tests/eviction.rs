@@ -419,3 +419,29 @@ fn a_protected_deletion_gives_way_to_a_lower_limit() {
     idle(&mut store, START_MS + 21 * MINUTE_MS);
     assert!(size_mib(&reloaded(&store)) <= 8);
 }
+
+#[test]
+fn a_deletion_is_protected_whatever_else_its_revision_does() {
+    fn with_set(store: &mut Store, key: &str, lease: Attachment) {
+        let set = Op::Set { key: bytes(key), value: Some(bytes("v")), lease, prev_kv: false };
+        let delete = Op::DeleteRange { range: KeyRange::prefix(&bytes("app/")), prev_kv: false };
+        let txns = if key == "other" { vec![vec![set, delete]] } else { vec![vec![set], vec![delete]] };
+        for success in txns {
+            store.apply_command(store.applied().next(), &Command::Txn(Txn { success, ..Txn::default() }));
+        }
+    }
+    let replacements: [fn(&mut Store); 2] = [
+        |store| with_set(store, "other", Attachment::None),
+        |store| with_set(store, "app/session", Attachment::Ttl { ttl_ms: 1000 }),
+    ];
+    for replace in replacements {
+        let (mut store, before) = after_replacing(lograft_types::level::CURRENT, replace);
+        idle(&mut store, START_MS + 60 * MINUTE_MS);
+        assert!(
+            (0..40).all(|number| matches!(
+                store.get_at(format!("app/{number}").as_bytes(), before),
+                Ok(Some(_))
+            ))
+        );
+    }
+}

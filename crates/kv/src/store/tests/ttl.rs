@@ -198,3 +198,16 @@ fn a_restore_counts_its_delay_against_keys_but_not_against_granted_leases() {
         assert_eq!(store.state_hash(), store.recompute_hash());
     }
 }
+
+#[test]
+fn a_restore_shortens_what_was_left_of_a_ttl_and_not_all_of_it() {
+    for (delay_ms, left_ms) in [(100, Some(200)), (400, None)] {
+        let (mut store, lease) = with_ttl();
+        let checkpoint = Command::Checkpoint(crate::Checkpoint { clock_ms: 701, leases: Vec::new() });
+        let bump = Command::Bump { revision: Revision::new(100), ages_keys: true };
+        for (time_ms, command) in [(1_000_000, checkpoint), (1_000_000 + delay_ms, bump)] {
+            store.apply(store.applied().next(), &crate::with_time(&command.encode(), time_ms)).unwrap();
+        }
+        assert_eq!(store.lease(lease).map(|lease| store.key_ttl_left_ms(lease)), left_ms);
+    }
+}
