@@ -254,3 +254,19 @@ async fn role_set_changes_only_what_it_names_and_prints_what_it_removes() {
     let (role, quota, removed) = set("").await;
     assert_eq!((role.keys.len(), quota, &*removed), (0, [9, 0, 3, 4], "lograft: removed: read app/\n"));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn any_permission_beside_a_quota_replaces_the_permissions_of_a_role() {
+    let cluster = Cluster::start(1).await;
+    let set = |flags: &str| {
+        let line = format!("role set web {flags} --endpoints {}", cluster.nodes[0].endpoint());
+        run(&line.split_whitespace().collect::<Vec<_>>()).2
+    };
+    assert!(set("--max-keys 1").contains("which has no permissions"));
+    let keys =
+        ["--read k", "--write k", "--read-key k", "--write-key k", "--read-range a b", "--write-range a b"];
+    for flag in keys.into_iter().chain(["--operator", "--observer", "--backup", "--lease"]) {
+        set("--write old/");
+        assert_eq!(set(&format!("{flag} --max-keys 9")), "lograft: removed: write old/\n", "{flag}");
+    }
+}

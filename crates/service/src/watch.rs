@@ -37,8 +37,8 @@ fn lagging() -> Error {
 }
 
 fn compacted(after: Revision, oldest: Revision) -> Error {
-    let advice = "; read the current state and watch from the next revision, or omit no_coalesce to receive a \
-                  coalesced diff";
+    let advice =
+        "; start again with the current state (`initial`), or read it and watch from the next revision";
     Error::compacted(&format!("the changes after revision {after} have been compacted"), oldest, advice)
 }
 

@@ -325,6 +325,7 @@ pub fn role(subcommand: &RoleCommand) -> Result<(), Failure> {
 /// Gives a role the permissions of `named` and the limits of `quota`.
 fn set_role(args: &ClientArgs, named: v1::Role, quota: QuotaArgs) -> Result<(), Failure> {
     let old = show(args)?.roles.into_iter().find(|role| role.name == named.name);
+    let is_new = old.is_none();
     let old = old.unwrap_or_else(|| v1::Role { name: named.name.clone(), ..Default::default() });
 
     let names_only_quotas = quota != QuotaArgs::default() && render::auth::grants(&named).is_empty();
@@ -333,6 +334,9 @@ fn set_role(args: &ClientArgs, named: v1::Role, quota: QuotaArgs) -> Result<(), 
     let kept = render::auth::grants(&new);
     change(args, Change::SetRole(new))?;
 
+    if is_new && names_only_quotas {
+        print_stderr(&format!("created the role {}, which has no permissions", output::quoted(&old.name)));
+    }
     for removed in render::auth::grants(&old).iter().filter(|grant| !kept.contains(grant)) {
         print_stderr(&format!("removed: {removed}"));
     }

@@ -42,8 +42,8 @@ put takes --ttl DURATION, and get and del take --prefix.
 As in etcdctl, a word is stored as written, unless it begins with a quote. Double quotes know Go's escapes, such as \\n and
 \\xff, and single quotes none. A comment begins with #, on its own line or after a complete statement.
 If a comparison fails, the output begins with FAILURE and the exit code is 8.
-A get with --prefix prints all keys. If that is impossible, the exit code is 1, and the error says whether the
-transaction was applied.")]
+A get with --prefix prints all keys. If they are too large for one response, the transaction fails and changes
+nothing.")]
 pub struct TxnArgs {
     /// File containing the transaction; stdin if omitted or "-"
     file: Option<PathBuf>,

@@ -142,7 +142,8 @@ fn disagreement(node: &JoiningNode, theirs: Option<ClusterId>, is_restored: bool
             "that member was restored from a backup: stop this node and restore the same backup here"
         }
         (true, true) => {
-            "that member was restored from another backup or with other initial members: use the same backup and flags"
+            "that member was restored from another backup, with other initial members, or differs in --keep-ttls: use the \
+             same backup and flags"
         }
         (false, false) => {
             "that member has different initial members: use the same --initial-cluster on all nodes"
