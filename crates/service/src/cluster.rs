@@ -343,6 +343,10 @@ impl Service {
         self.require_operator(context).await?;
         validate::member_changes(&mut changes)?;
         self.0.authorizer.authorize(context, Permission::Operate, Freshness::Confirmed).await?;
+        if changes.contains(&MemberChange::FinalizeUpgrade) && self.0.node.auth().is_some() {
+            // The leader checks this too, but cannot wait for the report of a member that has just restarted.
+            self.check_proofs().await?;
+        }
         let request = self.0.node.control(context, Control::ChangeMembers(changes.clone()));
         let response = self
             .0

@@ -130,9 +130,11 @@ impl Service {
 
     /// Checks that enabling auth would not make the members refuse each other. No quorum would be left to undo that.
     pub(super) async fn check_members_stay_linked(&self) -> Result<(), Error> {
-        if self.0.node.auth().is_some() {
-            return Ok(());
-        }
+        if self.0.node.auth().is_some() { Ok(()) } else { self.check_proofs().await }
+    }
+
+    /// Checks that the running members accept each other's proofs of membership.
+    pub(crate) async fn check_proofs(&self) -> Result<(), Error> {
         // Members report once a second. One that stays silent for longer does not count as running.
         let deadline = Instant::now() + Duration::from_secs(3);
         let mut status = self.handle().status().await?;
