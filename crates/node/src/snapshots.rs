@@ -136,7 +136,7 @@ pub(crate) struct Snapshots {
     /// Whether the last measurement found too little space for the next snapshot.
     was_short: bool,
     /// See [`Self::missing_bytes`].
-    missing_bytes: Option<u64>,
+    missing_bytes: u64,
     /// The bytes of entries appended to the log in the current second and in the previous second.
     appended_bytes: (u64, u64),
 }
@@ -609,8 +609,8 @@ impl Snapshots {
         self.space_is_critical
     }
 
-    /// If writes are refused, or will be within seconds at their present rate: the space that the next snapshot lacks now.
-    pub(crate) const fn missing_bytes(&self) -> Option<u64> {
+    /// The space that the next snapshot lacks. While writes are accepted, it allows for a few more seconds of them.
+    pub(crate) const fn missing_bytes(&self) -> u64 {
         self.missing_bytes
     }
 
@@ -655,9 +655,8 @@ impl Snapshots {
         let refuses = usable_bytes < needed_bytes;
 
         // Each byte that is written takes space in the log, and in the next snapshot.
-        let coming_bytes = 2 * FORESIGHT_S * self.growth_per_second();
-        self.missing_bytes =
-            (usable_bytes < needed_bytes + coming_bytes).then(|| needed_bytes.saturating_sub(usable_bytes));
+        let coming_bytes = if refuses { 0 } else { 2 * FORESIGHT_S * self.growth_per_second() };
+        self.missing_bytes = (needed_bytes + coming_bytes).saturating_sub(usable_bytes);
 
         // The spares return only once there is space for the older snapshot, and for the log that follows it.
         self.drops_spares = is_short || self.drops_spares && free_bytes < needed_bytes + 2 * file_bytes;

@@ -54,8 +54,8 @@ pub(crate) enum Trigger {
     /// The free disk space was measured.
     Disk {
         needs_space: bool,
-        /// If writes are about to be refused, how much space the next snapshot lacks.
-        missing_bytes: Option<u64>,
+        /// How much space the next snapshot lacks, now or within seconds.
+        missing_bytes: u64,
     },
 }
 
@@ -151,7 +151,7 @@ impl HistoryTrimmer {
 
     /// Returns the revision to evict through. The history is part of every snapshot, so without this, deleting would
     /// free no space, and overwriting a few keys could fill a small disk.
-    fn eviction(&mut self, store: &Store, needs_space: bool, missing_bytes: Option<u64>) -> Option<Revision> {
+    fn eviction(&mut self, store: &Store, needs_space: bool, missing_bytes: u64) -> Option<Revision> {
         let is_deleting = std::mem::take(&mut self.has_deleted);
         let due = std::mem::replace(&mut self.deleted_through, is_deleting.then(|| store.revision()));
         if let Some(through) = due
@@ -165,7 +165,7 @@ impl HistoryTrimmer {
         let is_large = history.size_bytes / 3 > history.old_limit_bytes / 2;
         let middle = Revision::new(history.floor.next().get().midpoint(store.revision().get()));
         let blocks_writes =
-            missing_bytes.is_some_and(|missing| store.history_line_bytes() >= missing.max(MIN_EVICTED_BYTES));
+            missing_bytes > 0 && store.history_line_bytes() >= missing_bytes.max(MIN_EVICTED_BYTES);
         (needs_space && is_large || blocks_writes).then_some(middle)
     }
 }
@@ -255,7 +255,7 @@ mod tests {
     }
 
     fn measure_twice(trimmer: &mut HistoryTrimmer, store: &Store) -> [Option<Command>; 2] {
-        [Trigger::Disk { needs_space: false, missing_bytes: None }; 2]
+        [Trigger::Disk { needs_space: false, missing_bytes: 0 }; 2]
             .map(|trigger| trimmer.due(trigger, store, &NodeSettings::default(), &Tuning::default()))
     }
 
@@ -265,12 +265,11 @@ mod tests {
         for _ in 0..9 {
             apply(&mut store, &set(MIB), 1000);
         }
-        for (missing_mib, evicts) in [(None, false), (Some(0), true), (Some(7), true), (Some(20), false)] {
-            let trigger =
-                Trigger::Disk { needs_space: true, missing_bytes: missing_mib.map(|mib: u64| mib << 20) };
+        for (missing_mib, evicts) in [(0, false), (1, true), (7, true), (20, false)] {
+            let trigger = Trigger::Disk { needs_space: true, missing_bytes: missing_mib << 20 };
             let due =
                 HistoryTrimmer::default().due(trigger, &store, &NodeSettings::default(), &Tuning::default());
-            assert_eq!(due.is_some(), evicts, "{missing_mib:?} MiB");
+            assert_eq!(due.is_some(), evicts, "{missing_mib} MiB");
         }
     }
 
