@@ -73,8 +73,12 @@ impl Environment for ServerEnvironment {
         let data_dir = self.data_dir.clone();
         let etcd_wal_dir = self.etcd_wal_dir.clone();
         let find = move || Leftovers {
-            is_disk_full: lograft_os::file_system::free_bytes(&data_dir)
-                .is_some_and(|free| free < state_bytes),
+            is_disk_full: lograft_os::file_system::free_bytes(&data_dir).is_some_and(|free| {
+                free.saturating_add(lograft_storage::snapshot::unfinished_bytes(
+                    &lograft_storage::HostOs,
+                    &data_dir,
+                )) < state_bytes
+            }),
             set_aside: match set_aside::find(&data_dir, &etcd_wal_dir) {
                 Ok(paths) => paths.iter().map(|path| path.display().to_string()).collect(),
                 Err(error) => {
