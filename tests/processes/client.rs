@@ -92,8 +92,9 @@ async fn a_mirror_keeps_its_keys_from_an_unrelated_empty_cluster_but_follows_a_r
     fs::rename(&node.data_dir, &volume).expect("the volume is away");
     node.start();
     node.eventually_sets("other", "").await;
-    let is_told = async || mirror.stale().is_some_and(|stale| stale.error.to_string().contains("unrelated"));
-    until("the mirror has seen the new cluster", is_told).await;
+    let is_reported =
+        async || mirror.stale().is_some_and(|stale| stale.error.to_string().contains("unrelated"));
+    until("the mirror has seen the new cluster", is_reported).await;
     assert_eq!((mirror.snapshot().len(), fs::read(&file).expect("the file")), (1, saved.clone()));
     assert!(matches!(parsed().await, Err(Error::Decode(_))), "the file is of another cluster");
 

@@ -120,7 +120,7 @@ pub fn watch(args: &WatchArgs) -> Result<(), Failure> {
         from_revision: args.from,
         initial: args.initial,
         prev_kv: args.prev_kv,
-        // Whoever names a revision wants every change since, but a debounced command gets only the last one anyway.
+        // `--from` asks for every change since a revision, but a debounced command gets only the last one anyway.
         no_coalesce: args.from > 0 && args.debounce.is_none(),
         ..Default::default()
     };

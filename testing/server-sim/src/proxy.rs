@@ -1,7 +1,7 @@
 //! Workload: the members call each other through [proxies](sidecar) that share and replace their connections, and an
 //! operator enables authentication.
 //!
-//! Invariants: every member serves once the faults stop. A stranger that calls through the same proxies is refused. If
+//! Invariants: every member serves once the faults stop. A non-member that calls through the same proxies is refused. If
 //! the proxies drop the members' proofs, authentication stays disabled.
 
 pub mod sidecar;
@@ -81,8 +81,9 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
             retry(|| client.set(set_request("key", "value"))).await
         })?;
         let proxy = SocketAddr::new(cluster.nodes[node].address, sidecar::PORT);
-        let is_refused = cluster.wait("the stranger is answered", retry(move || call_as_stranger(proxy)))?;
-        require!(is_refused, "a stranger was served through the proxy of n{}", node + 1);
+        let is_refused =
+            cluster.wait("the non-member is answered", retry(move || call_as_non_member(proxy)))?;
+        require!(is_refused, "a non-member was served through the proxy of n{}", node + 1);
     }
     Ok(3 * nodes.len() as u64 + 1)
 }
@@ -100,7 +101,7 @@ async fn enable(operator: RawClient) -> Option<Reason> {
 }
 
 /// Opens a stream that is for members only. Returns whether that was refused.
-async fn call_as_stranger(proxy: SocketAddr) -> Result<bool, ()> {
+async fn call_as_non_member(proxy: SocketAddr) -> Result<bool, ()> {
     let channel = sidecar::dial(proxy).await.map_err(drop)?;
     let requests = futures_util::stream::empty::<v1::ForwardRequest>();
     match RaftClient::new(channel).forward(requests).await {

@@ -21,7 +21,7 @@ use crate::{Violation, get_request, require, retry, revision_of, sleep_ms};
 const WRITERS: u64 = 6;
 const FAULTS: usize = 8;
 
-/// What the writers were told.
+/// The responses that the writers received.
 #[derive(Debug, Default)]
 struct Results {
     /// The revision of each acknowledged value of `app/limit`, or `None` if it was refused.
