@@ -47,10 +47,10 @@ mod tests {
         let [data, elsewhere] = [(); 2].map(|()| tempfile::tempdir().unwrap());
         for wal_dir in [data.path().join("wal"), elsewhere.path().join("wal")] {
             assert!(find(data.path(), &wal_dir).unwrap().is_empty());
-            std::fs::create_dir(&wal_dir).unwrap();
-            std::fs::write(wal_dir.join("0-0.wal"), "a stub").unwrap();
+            HostOs.make_dir(&wal_dir).unwrap();
+            HostOs.write_file(&wal_dir.join("0-0.wal"), b"a stub").unwrap();
             assert!(find(data.path(), &wal_dir).unwrap().is_empty());
-            std::fs::write(wal_dir.join("0-0.wal.etcd"), "").unwrap();
+            HostOs.write_file(&wal_dir.join("0-0.wal.etcd"), b"").unwrap();
             assert_eq!(find(data.path(), &wal_dir).unwrap(), [wal_dir.join("*.wal.etcd")]);
         }
     }
