@@ -285,3 +285,47 @@ async fn a_large_undo_stays_within_a_key_quota_that_its_result_satisfies() {
         assert_eq!(user.pairs().await, before);
     }
 }
+
+#[tokio::test]
+async fn an_undo_needs_only_its_own_revisions_although_their_tombstones_have_expired() {
+    let cluster =
+        crate::api::cluster::Cluster::start(1, |config| config.tuning.tombstone_retention_ms = 100).await;
+    let client = Client { endpoint: cluster.nodes[0].clone(), protocol: PROTOCOLS[0] };
+    cluster.run("History/SetLimit", "limit_bytes:1048576").await;
+    for key in ["deleted", "twice", "rewritten", "overwritten", "untouched"] {
+        cluster.run("Kv/Set", &format!("key:'app/{key}' value:'old'")).await;
+    }
+    let from = client.revision().await;
+    let first = "success{delete{key:'app/deleted'}} success{set{key:'app/twice' value:'new'}}
+        success{delete{key:'app/rewritten'}} success{set{key:'app/overwritten' value:'new'}}";
+    cluster.run("Kv/Txn", first).await;
+    cluster
+        .run("Kv/Txn", "success{delete{key:'app/twice'}} success{set{key:'app/created' value:'new'}}")
+        .await;
+    cluster.run("Kv/Set", "key:'app/rewritten' value:'later'").await;
+    cluster.run("Kv/Delete", "key:'app/overwritten'").await;
+
+    let period = format!("prefix:'app/' from_revision:{from} to_revision:{}", from + 2);
+    let busy = format!("key:'busy/key' value:'{}'", "v".repeat(200));
+    let has_gap = async || {
+        for _ in 0..200 {
+            cluster.run("Kv/Set", &busy).await;
+        }
+        client.endpoint.send(client.protocol, &call("History/Diff", &period)).await.is_err()
+    };
+    lograft_harness::until("the tombstones have expired", has_gap).await;
+
+    assert_eq!(
+        actions(&client.undo(&period).await),
+        [
+            "DELETE app/created",
+            "CREATE app/deleted",
+            "CREATE app/twice",
+            "SKIP_CHANGED app/overwritten",
+            "SKIP_CHANGED app/rewritten"
+        ]
+    );
+    let keys: v1::ListResponse = client.ok("Kv/List", "prefix:'app/'").await;
+    let values: Vec<_> = keys.kvs.iter().map(|kv| &*kv.value).collect();
+    assert_eq!(values, ["old", "later", "old", "old"]);
+}

@@ -82,6 +82,20 @@ impl KeyDiff {
     }
 }
 
+/// The most revisions that [`Store::replaced`] reads. Each call visits them all. An import of a million keys has fewer.
+pub const MAX_MERGED_REVISIONS: u64 = 16_384;
+
+/// A key that a period has changed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Replaced {
+    /// The key.
+    pub key: Key,
+    /// Its state before the period; `None` if it did not exist.
+    pub before: Option<Version>,
+    /// Whether it is known to have changed again after the period.
+    pub is_changed_since: bool,
+}
+
 /// The number of keys that a range had at a revision. No later write changes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RangeCount {
@@ -331,6 +345,40 @@ impl Store {
             }))
         };
         Ok(self.changed_since(from, range).filter_map(move |latest| diff(latest).transpose()))
+    }
+
+    /// Returns what the revisions after `from` and up to `to` have replaced in a range, in key order. Unlike
+    /// [`Self::diff`], it needs neither the later history nor the tombstones, but it needs each of those revisions.
+    ///
+    /// # Errors
+    /// Fails if the history lacks one of the revisions, or if there are more than [`MAX_MERGED_REVISIONS`].
+    pub fn replaced<'a>(
+        &'a self,
+        range: &KeyRange,
+        from: Revision,
+        to: Revision,
+    ) -> Result<impl Iterator<Item = Replaced> + use<'a>, Compacted> {
+        self.check_compaction(from)?;
+        if to.get().saturating_sub(from.get()) > MAX_MERGED_REVISIONS {
+            return Err(Compacted);
+        }
+        let mut lists = Vec::new();
+        for revision in (from.get() + 1..=to.get()).map(Revision::new) {
+            let changeset = self.history.retained(revision).ok_or(Compacted)?;
+            let record = move |op: &u32| (&changeset.records()[*op as usize], revision);
+            lists.push(changeset.positions_in(range).iter().map(record));
+        }
+
+        let mut records = lists.into_iter().kmerge_by(|a, b| (&*a.0.key, a.1) < (&*b.0.key, b.1)).peekable();
+        Ok(iter::from_fn(move || {
+            let (first, _) = records.next()?;
+            let last = records.peeking_take_while(|(next, _)| next.key == first.key).last();
+            let ends_deleted = last.map_or(first, |(last, _)| last).is_delete;
+            // A key without a value or a tombstone was deleted long ago.
+            let is_changed_since =
+                self.latest(&first.key).map_or(!ends_deleted, |latest| latest.revision > to);
+            Some(Replaced { key: first.key.clone(), before: first.before.version(), is_changed_since })
+        }))
     }
 
     /// Returns the sum of the hashes of all pairs as of a revision, which must not be in the future. Unlike

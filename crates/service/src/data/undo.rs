@@ -14,7 +14,7 @@ use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use lograft_admission::tenants::PoolPermit;
 use lograft_kv::{
     Annotation, Attachment, Command, Compacted, Compare, CompareTarget, DeleteCause, Effect, KeyDiff,
-    KeyRange, Op, OpEffect, Operand, Ordering, Privilege, StoredValue, Txn, Usage, Version,
+    KeyRange, Op, OpEffect, Operand, Ordering, Privilege, Replaced, StoredValue, Txn, Usage, Version,
 };
 use lograft_node::config::limits::MIB;
 use lograft_node::{Consistency, Header};
@@ -118,6 +118,8 @@ struct Plan {
     user: Option<Arc<str>>,
     /// Whether the request names one key. Otherwise the keys of granted leases, such as locks, are left to their holders.
     is_single_key: bool,
+    /// Whether the history has gaps after the period, so that only the period's own records are read.
+    reads_period_only: bool,
 }
 
 /// One key of a plan.
@@ -173,23 +175,31 @@ impl Plan {
         store: &'a Keys,
         range: &KeyRange,
     ) -> Result<impl Iterator<Item = Result<Step, Compacted>> + use<'a>, Compacted> {
-        let diffs = store.diff(range, self.from, self.to)?;
-        Ok(diffs.filter_map(|diff| diff.and_then(|diff| self.step(store, diff)).transpose()))
+        let replaced: Box<dyn Iterator<Item = Result<Replaced, Compacted>>> = if self.reads_period_only {
+            Box::new(store.replaced(range, self.from, self.to)?.map(Ok))
+        } else {
+            let diffs = store.diff(range, self.from, self.to)?;
+            let changed = diffs.filter(|diff| !diff.as_ref().is_ok_and(KeyDiff::is_unchanged));
+            Box::new(changed.map(|diff| {
+                let KeyDiff { key, before, .. } = diff?;
+                Ok(Replaced { is_changed_since: store.last_changed(&key) > self.to, key, before })
+            }))
+        };
+        Ok(replaced
+            .filter_map(|replaced| replaced.and_then(|replaced| self.step(store, replaced)).transpose()))
     }
 
-    fn step(&self, store: &Keys, diff: KeyDiff) -> Result<Option<Step>, Compacted> {
-        if diff.is_unchanged() {
-            return Ok(None);
-        }
-        let now = store.get_at(&diff.key, store.revision())?;
+    fn step(&self, store: &Keys, replaced: Replaced) -> Result<Option<Step>, Compacted> {
+        let Replaced { key, before, is_changed_since } = replaced;
+        let now = store.get_at(&key, store.revision())?;
         let expected = now.as_ref().map_or(Revision::new(0), |now| now.mod_revision);
-        let remaining = KeyDiff { after: now.map(Version::Retained), ..diff };
+        let remaining = KeyDiff { key, before, after: now.map(Version::Retained) };
         if remaining.is_unchanged() {
             return Ok(None);
         }
         let action = match (self.lease_obstacle(store, &remaining), &remaining.before, &remaining.after) {
             (Some(skip), ..) => skip,
-            _ if store.last_changed(&remaining.key) > self.to => UndoAction::SkipChanged,
+            _ if is_changed_since => UndoAction::SkipChanged,
             (None, None, _) => UndoAction::Delete,
             (None, Some(_), None) => UndoAction::Create,
             (None, Some(_), Some(_)) => UndoAction::Restore,
@@ -377,11 +387,16 @@ impl Service {
         let mut view = self.view(context, Permission::Read(&range), Consistency::Linearizable).await?;
         let (from, to) = view.period(context, since, to).await?;
         view.narrow(from, to);
-        let plan = Plan { from, to, user: view.user().map(Arc::from), is_single_key };
-        let checked = plan.clone();
-        let Summary { total_keys, actions, is_split, replaced, first_replaced, forbidden } = view
-            .read(context, from, view.scan_cost_bytes(), move |store, range| checked.check(store, range))
-            .await?;
+        let plan =
+            Plan { from, to, user: view.user().map(Arc::from), is_single_key, reads_period_only: false };
+        let check = move |store: &Keys, range: &KeyRange| {
+            // The history keeps a deletion or an import for longer than the changes that follow it.
+            let fallback = Plan { reads_period_only: true, ..plan.clone() };
+            let checked = |plan: Plan| plan.check(store, range).map(|summary| (plan, summary));
+            checked(plan).or_else(|Compacted| checked(fallback))
+        };
+        let (plan, summary) = view.read(context, from, view.scan_cost_bytes(), check).await?;
+        let Summary { total_keys, actions, is_split, replaced, first_replaced, forbidden } = summary;
         if let Some(key) = forbidden {
             let auth = view.keys.enabled_access();
             self.0.authorizer.authorize_in(context, auth, Permission::Undo(&KeyRange::only(&key)))?;

@@ -445,3 +445,29 @@ fn a_deletion_is_protected_whatever_else_its_revision_does() {
         );
     }
 }
+
+#[test]
+fn what_an_import_has_replaced_can_be_read_although_later_changes_of_its_keys_are_evicted() {
+    let (mut store, before) =
+        after_replacing(lograft_types::level::CURRENT, |store| overwrite_all(store, true));
+    let import = store.revision();
+    store.run(&set("app/7", &"y".repeat(MIB)));
+    for minute in [20, 40] {
+        tick(&mut store, START_MS + minute * MINUTE_MS);
+        churn(&mut store, "app/7", 50);
+        idle(&mut store, START_MS + (minute + 15) * MINUTE_MS);
+    }
+    // Many small records exceed the limit too, and then whole revisions are evicted.
+    (0..2000).for_each(|_| set_all(&mut store, (0..100).map(|key| format!("app/small{key}")), "", 100));
+    idle(&mut store, START_MS + 120 * MINUTE_MS);
+
+    let range = KeyRange::prefix(&bytes("app/"));
+    assert_eq!(store.get_at(b"app/7", before), Err(Compacted));
+    let replaced: Vec<_> = store.replaced(&range, before, import).unwrap().collect();
+    assert_eq!(replaced.len(), 40);
+    for key in replaced {
+        assert_eq!(key.before.unwrap().retained().map(|old| old.value().len()), Some(MIB));
+        assert_eq!(key.is_changed_since, *key.key == *b"app/7");
+    }
+    assert!(store.replaced(&range, before, import.next()).is_err(), "the next revision is evicted");
+}

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use lograft_kv::{
     Access, ChangeBatch, ChangePosition, Compacted, Compare, DeleteCause, HistoryRead, HistoryStatus,
-    KeyDiff, KeyRange, Lease, Op, Page, PastChange, RangeCount, Selection, Store, StoredValue, TreeEntry,
-    Txn, Usage, Watcher, containing, joined,
+    KeyDiff, KeyRange, Lease, Op, Page, PastChange, RangeCount, Replaced, Selection, Store, StoredValue,
+    TreeEntry, Txn, Usage, Watcher, containing, joined,
 };
 use lograft_types::level::Feature;
 use lograft_types::{LeaseId, Revision};
@@ -250,6 +250,16 @@ impl Keys {
         Ok(diffs.into_iter().flatten())
     }
 
+    pub(crate) fn replaced<'a>(
+        &'a self,
+        range: &KeyRange,
+        from: Revision,
+        to: Revision,
+    ) -> Result<impl Iterator<Item = Replaced> + use<'a>, Compacted> {
+        let replaced = self.within(range).map(|store| store.replaced(range, from, to)).transpose()?;
+        Ok(replaced.into_iter().flatten())
+    }
+
     pub(crate) fn changes<'a>(
         &'a self,
         range: &'a KeyRange,
@@ -321,6 +331,7 @@ mod tests {
             keys.largest(&folder, 1, 1).is_some(),
             keys.search(&range, b"k").count() > 0,
             keys.diff(&range, first, now).unwrap().count() > 0,
+            keys.replaced(&range, first, now).unwrap().count() > 0,
             keys.changes(&range, first, end).count() > 0,
         ]
     }
