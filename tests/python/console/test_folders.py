@@ -47,3 +47,21 @@ def test_compare_copy_move_and_undo(page, cluster):
     page.press("Review")
     page.press("Copy")
     until("the copy", lambda: values("prod/") == values("staging/") == [b"\xff", b"4", None])
+
+
+def test_a_copy_gives_a_permanent_key_a_ttl_only_on_request(page, cluster):
+    cluster.http("POST", "/v1/txn", {"success": [{"set": {"key": "trial/k", "value": "20", "ttl_ms": 3_600_000}}]})
+    page.open("keys/trial/")
+    for folder, box, expires in (
+        ("lasting/", "Write the keys without their TTLs", False),
+        ("ending/", "Let a key with a TTL replace a permanent one, which then expires", True),
+    ):
+        cluster.set(f"{folder}k", "10")
+        choose(page, "Copy", folder)
+        page.wait_for_text("dialog", "is permanent")
+        page.click("dialog .check", box)
+        page.press("Review")
+        page.press("Copy")
+        page.wait_for_text(".toast", f"Copied to {folder}")
+        (copied,) = cluster.http("GET", f"/v1/kv?prefix={folder}")["kvs"]
+        assert (copied["value"], "lease" in copied) == ("20", expires)
