@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use hyper::body::Incoming;
@@ -18,6 +19,9 @@ use crate::locked;
 
 /// The port of the peer URL.
 pub(crate) const PORT: u16 = 2381;
+
+/// A proxy answers its callers' pings, so only its own can find that a connection to the node has died.
+const PING: Duration = Duration::from_secs(5);
 
 /// How a proxy passes calls on.
 #[derive(Clone, Copy, Debug)]
@@ -85,5 +89,6 @@ impl Sidecar {
 /// Connects over the simulated network.
 pub(super) async fn dial(address: SocketAddr) -> Result<Channel, tonic::transport::Error> {
     let connect = move || async move { Ok(net::connect(address).await? as Box<dyn Duplex>) }.boxed();
-    net::channel(Endpoint::from_shared(format!("http://{address}"))?, Box::new(connect)).await
+    let endpoint = Endpoint::from_shared(format!("http://{address}"))?;
+    net::channel(endpoint.http2_keep_alive_interval(PING).keep_alive_timeout(PING), Box::new(connect)).await
 }
