@@ -52,7 +52,7 @@ pub const RETAINED_SNAPSHOTS: usize = 2;
 const TAIL_DIVISOR: u64 = 5;
 
 /// The history gives way this many seconds before the disk would refuse writes, because an eviction takes a measurement
-/// and a commit.
+/// and a commit. The forecast must have held for as long, so that a short burst of writes costs no history.
 const FORESIGHT_S: u64 = 3;
 /// The lowest rate limit for writing a snapshot, in bytes per second: a fraction of a modest disk's throughput.
 const MIN_FILE_BYTES_PER_S: u64 = 32 << 20;
@@ -135,6 +135,11 @@ pub(crate) struct Snapshots {
     drops_spares: bool,
     /// Whether the last measurement found too little space for the next snapshot.
     was_short: bool,
+    /// The size of the snapshots that were dropped since the last measurement. The next one may have been taken before
+    /// their files were deleted.
+    dropped_bytes: u64,
+    /// How many measurements in a row have forecast a shortfall.
+    short_forecasts: u64,
     /// See [`Self::missing_bytes`].
     missing_bytes: u64,
     /// The bytes of entries appended to the log in the current second and in the previous second.
@@ -614,23 +619,49 @@ impl Snapshots {
         self.missing_bytes
     }
 
+    const fn is_writing(&self) -> bool {
+        matches!(self.stage, SnapshotStage::Writing { .. })
+    }
+
     /// How many snapshots to keep.
     const fn retention_count(&self) -> usize {
         if self.drops_spares { 1 } else { RETAINED_SNAPSHOTS }
     }
 
     fn keep_newest(&mut self) {
+        let dropped = self.files.iter().skip(self.retention_count());
+        self.dropped_bytes += dropped.map(|file| file.size_bytes).sum::<u64>();
         self.files.truncate(self.retention_count());
     }
 
     /// An estimate of the disk space that is free once only the newest snapshot and the log after it are left. That may
     /// be the snapshot which is being written.
     fn spare_bytes(&self, raft: &Raft) -> u64 {
-        let kept = usize::from(!matches!(self.stage, SnapshotStage::Writing { .. }));
+        let kept = usize::from(!self.is_writing());
         let files: u64 = self.files.iter().skip(kept).map(|file| file.size_bytes).sum();
         let log_start = raft.first_index().prev().unwrap_or_default();
         let newest = self.newest().map_or(log_start, |newest| newest.last.index.max(log_start));
         files + raft.log_bytes_after(log_start).saturating_sub(raft.log_bytes_after(newest))
+    }
+
+    /// Estimates how much space a new snapshot of `file_bytes` would lack, after the one that is being written and after
+    /// [`FORESIGHT_S`] more seconds of writes. Without writes, it is 0.
+    fn forecast_shortfall(
+        &self,
+        free_bytes: u64,
+        unfinished_bytes: u64,
+        file_bytes: u64,
+        credit: &LogCredit,
+        raft: &Raft,
+    ) -> u64 {
+        if self.growth_per_second() == 0 {
+            return 0;
+        }
+        let unwritten_bytes = if self.is_writing() { file_bytes.saturating_sub(unfinished_bytes) } else { 0 };
+        // Each byte takes space in the log, which grows by whole segments, and in the snapshot.
+        let coming_bytes = credit.segment_bytes() + 2 * FORESIGHT_S * self.growth_per_second();
+        let needed_bytes = unwritten_bytes + coming_bytes + file_bytes + 2 * credit.segment_bytes();
+        needed_bytes.saturating_sub(free_bytes.saturating_add(self.spare_bytes(raft)))
     }
 
     /// Handles a measurement of free disk space. If too little is free for the next snapshot plus two log segments, the
@@ -651,12 +682,23 @@ impl Snapshots {
         self.space_is_critical = free_bytes < needed_bytes + needed_bytes / 2;
         let is_short = free_bytes < needed_bytes;
         let was_short = std::mem::replace(&mut self.was_short, is_short);
-        let usable_bytes = free_bytes.saturating_add(if was_short { 0 } else { self.spare_bytes(view.raft) });
+        // A snapshot in progress frees its predecessor when it is done. Writes may take one of the segments until then.
+        let is_about_to_free = self.is_writing() && needed_bytes - credit.segment_bytes() <= free_bytes;
+        let spare_bytes = if !was_short || is_about_to_free { self.spare_bytes(view.raft) } else { 0 };
+        let usable_bytes = free_bytes.saturating_add(spare_bytes + self.dropped_bytes);
         let refuses = usable_bytes < needed_bytes;
 
-        // Each byte that is written takes space in the log, and in the next snapshot.
-        let coming_bytes = if refuses { 0 } else { 2 * FORESIGHT_S * self.growth_per_second() };
-        self.missing_bytes = (needed_bytes + coming_bytes).saturating_sub(usable_bytes);
+        let forecast_bytes =
+            self.forecast_shortfall(free_bytes, unfinished_bytes, file_bytes, credit, view.raft);
+        self.short_forecasts = if forecast_bytes > 0 { self.short_forecasts + 1 } else { 0 };
+        self.missing_bytes = if refuses {
+            needed_bytes - usable_bytes
+        } else if self.short_forecasts >= FORESIGHT_S {
+            // A history of that size is worth shortening, even if the writes will need more.
+            forecast_bytes.min(state_bytes / 4)
+        } else {
+            0
+        };
 
         // The spares return only once there is space for the older snapshot, and for the log that follows it.
         self.drops_spares = is_short || self.drops_spares && free_bytes < needed_bytes + 2 * file_bytes;
@@ -664,6 +706,7 @@ impl Snapshots {
             self.keep_newest();
             self.prune();
         }
+        self.dropped_bytes = 0;
 
         if !credit.set_space_is_short(refuses) {
             return;

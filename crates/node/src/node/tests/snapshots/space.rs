@@ -102,6 +102,57 @@ fn spare_files_are_dropped_before_any_write_is_refused() {
     }
 }
 
+#[test]
+fn writes_go_on_while_a_snapshot_that_fits_is_about_to_free_its_predecessor() {
+    for (missing_bytes, is_refused) in [(1, false), ((1 << 20) + 1, true)] {
+        let mut bench = alone();
+        write(&mut bench, "v");
+        bench.ask(ClientRequest::Snapshot);
+        let last = bench.node.raft.last();
+        bench.turn([Event::SnapshotWritten(Ok(SnapshotInfo { size_bytes: 4 << 20, ..info(last) }))]);
+        write(&mut bench, "w");
+        bench.ask(ClientRequest::Snapshot);
+        let needed = bench.node.store().size_bytes() / 50 * 51 + (64 << 10) + (2 << 20);
+        for _ in 0..3 {
+            bench.turn([Event::Space { unfinished_bytes: 0, free_bytes: needed - missing_bytes }]);
+        }
+        assert_eq!(bench.node.status().disk_full, is_refused);
+    }
+}
+
+#[test]
+fn a_measurement_from_before_a_snapshot_was_deleted_refuses_no_write() {
+    let mut bench = alone();
+    for _ in 0..3 {
+        write(&mut bench, "v");
+        bench.ask(ClientRequest::Snapshot);
+        let last = bench.node.raft.last();
+        bench.turn([Event::SnapshotWritten(Ok(SnapshotInfo { size_bytes: 1 << 20, ..info(last) }))]);
+    }
+    // The older of the two remaining snapshots is too small to make up for this.
+    for is_refused in [false, true] {
+        bench.turn([Event::Space { unfinished_bytes: 0, free_bytes: 512 << 10 }]);
+        assert_eq!(bench.node.status().disk_full, is_refused);
+    }
+}
+
+#[test]
+fn the_history_gives_way_to_lasting_writes_that_will_fill_the_disk_but_not_to_a_burst() {
+    let value = "x".repeat(1 << 20);
+    for (measurements, free_mib, evicts) in [(2, 12, false), (3, 12, true), (3, 1000, false)] {
+        let mut bench = alone();
+        bench.report_credit(64 << 20, false);
+        (0..6).for_each(|_| write(&mut bench, &value));
+        let floor = bench.node.store().history_status().floor;
+        for _ in 0..measurements {
+            bench.turn([Event::Space { unfinished_bytes: 0, free_bytes: free_mib << 20 }]);
+            bench.persist();
+        }
+        assert!(!bench.node.status().disk_full);
+        assert_eq!(bench.node.store().history_status().floor > floor, evicts, "{measurements}, {free_mib}");
+    }
+}
+
 fn by(user: &str, command: Command) -> Command {
     Command::Authenticated(UserRef::User(user.to_owned()), Box::new(command))
 }
