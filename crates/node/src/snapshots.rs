@@ -7,8 +7,8 @@
 //! durable locally. Replicas may share a disk, so they stagger their writes, with the leader last. The stagger delay is
 //! capped so that it does not delay the following snapshot.
 //!
-//! The node keeps two snapshots, or one if its disk is short of space. The log keeps all entries after the older one, and up to a
-//! fifth of the state size before it for lagging peers.
+//! The node keeps two snapshots, or one if its disk is short of space. The log keeps all entries after the older one,
+//! and up to a fifth of the state size before it for lagging peers.
 //!
 //! A snapshot may turn out to be corrupt when it is scrubbed, sent or read for a backup. The node still has the state
 //! in memory, so it writes a new snapshot immediately. A new snapshot also replaces an unreadable log entry: the log is
@@ -20,6 +20,7 @@
 //!   of them.
 //! - Every requested transfer ends: the peer responds, or the transfer is reported as failed.
 
+mod disk_space;
 pub(crate) mod encoded;
 pub(crate) mod file;
 pub(crate) mod purge;
@@ -38,9 +39,9 @@ use crate::applier::Applier;
 use crate::cluster_view::ClusterView;
 use crate::config::NodeConfig;
 use crate::requests::ClientToken;
+use crate::snapshots::disk_space::DiskSpace;
 use crate::snapshots::file::SnapshotInfo;
 use crate::snapshots::thresholds::{growth_threshold_bytes, history_threshold_bytes};
-use crate::space::log_credit::LogCredit;
 
 /// The number of snapshots kept. The older one is a fallback in case the newest is unreadable.
 pub const RETAINED_SNAPSHOTS: usize = 2;
@@ -51,9 +52,6 @@ pub const RETAINED_SNAPSHOTS: usize = 2;
 /// grow as much again before the next compaction.
 const TAIL_DIVISOR: u64 = 5;
 
-/// The history gives way this many seconds before the disk would refuse writes, because an eviction takes a measurement
-/// and a commit. The forecast must have held for as long, so that a short burst of writes costs no history.
-const FORESIGHT_S: u64 = 3;
 /// The lowest rate limit for writing a snapshot, in bytes per second: a fraction of a modest disk's throughput.
 const MIN_FILE_BYTES_PER_S: u64 = 32 << 20;
 /// The rate limit lets any snapshot be written within this many seconds. A load that begins meanwhile would otherwise
@@ -127,21 +125,7 @@ pub(crate) struct Snapshots {
     compaction_is_due: bool,
     /// Whether there may be snapshots that are no longer needed.
     pruning_is_due: bool,
-    /// Whether disk space is so low that the log must be compacted early.
-    space_is_low: bool,
-    /// Whether disk space is so low that the node may soon accept only deletes.
-    space_is_critical: bool,
-    /// Whether the disk has no space for the older snapshot, nor for entries that only lagging peers need.
-    drops_spares: bool,
-    /// Whether the last measurement found too little space for the next snapshot.
-    was_short: bool,
-    /// The size of the snapshots that were dropped since the last measurement. The next one may have been taken before
-    /// their files were deleted.
-    dropped_bytes: u64,
-    /// How many measurements in a row have forecast a shortfall.
-    short_forecasts: u64,
-    /// See [`Self::missing_bytes`].
-    missing_bytes: u64,
+    disk: DiskSpace,
     /// The bytes of entries appended to the log in the current second and in the previous second.
     appended_bytes: (u64, u64),
 }
@@ -261,11 +245,11 @@ impl Snapshots {
         let by_growth = bytes >= threshold.max(history_threshold_bytes(self.history_bytes, tuning))
             && (entries >= config.settings.snapshot_count || bytes >= tuning.max_log_growth_bytes);
         // With little space left, a snapshot is worth writing even if it frees only a little of the log.
-        let by_space = self.space_is_low && bytes >= threshold / 4;
+        let by_space = self.disk.is_low && bytes >= threshold / 4;
         // After many deletes, the retained snapshots are much larger than the current state, so replacing them with new
         // snapshots frees disk space.
         let is_outgrown = |file: &SnapshotInfo| file.size_bytes > 2 * state_bytes + tuning.min_snapshot_bytes;
-        let by_deletes = self.space_is_low && self.files.iter().any(is_outgrown);
+        let by_deletes = self.disk.is_low && self.files.iter().any(is_outgrown);
         let by_memory = entries >= config.buffer_sizes.snapshot_entries;
         let is_free = matches!(self.stage, SnapshotStage::Idle) && self.pause_ticks == 0;
         let by_corruption = self.lacks_snapshot() && store.applied() >= self.missing;
@@ -506,10 +490,10 @@ impl Snapshots {
         let older = index(self.retention_count() - 1)?;
         let grown_bytes = view.raft.log_bytes_after(newest);
         let tail_bytes =
-            if self.drops_spares { 0 } else { (state_bytes / TAIL_DIVISOR).saturating_sub(grown_bytes) };
+            if self.disk.drops_spares { 0 } else { (state_bytes / TAIL_DIVISOR).saturating_sub(grown_bytes) };
         let mut through = view.raft.index_before(older, tail_bytes);
         // Followers keep these entries too, because any of them may have to continue the backup.
-        if !self.space_is_low && view.config.settings.min_log_bytes > 0 {
+        if !self.disk.is_low && view.config.settings.min_log_bytes > 0 {
             through = through
                 .min(view.raft.index_before(view.raft.last().index, view.config.settings.min_log_bytes));
         }
@@ -606,121 +590,6 @@ impl Snapshots {
             SnapshotStage::Idle => {}
             SnapshotStage::Taken { .. } => self.stage = SnapshotStage::Idle,
             SnapshotStage::Writing { before, .. } => *before = Growth::default(),
-        }
-    }
-
-    /// Whether the last measurement found so little disk space that the node may soon accept only deletes.
-    pub(crate) const fn space_is_critical(&self) -> bool {
-        self.space_is_critical
-    }
-
-    /// The space that the next snapshot lacks. While writes are accepted, it allows for a few more seconds of them.
-    pub(crate) const fn missing_bytes(&self) -> u64 {
-        self.missing_bytes
-    }
-
-    const fn is_writing(&self) -> bool {
-        matches!(self.stage, SnapshotStage::Writing { .. })
-    }
-
-    /// How many snapshots to keep.
-    const fn retention_count(&self) -> usize {
-        if self.drops_spares { 1 } else { RETAINED_SNAPSHOTS }
-    }
-
-    fn keep_newest(&mut self) {
-        let dropped = self.files.iter().skip(self.retention_count());
-        self.dropped_bytes += dropped.map(|file| file.size_bytes).sum::<u64>();
-        self.files.truncate(self.retention_count());
-    }
-
-    /// An estimate of the disk space that is free once only the newest snapshot and the log after it are left. That may
-    /// be the snapshot which is being written.
-    fn spare_bytes(&self, raft: &Raft) -> u64 {
-        let kept = usize::from(!self.is_writing());
-        let files: u64 = self.files.iter().skip(kept).map(|file| file.size_bytes).sum();
-        let log_start = raft.first_index().prev().unwrap_or_default();
-        let newest = self.newest().map_or(log_start, |newest| newest.last.index.max(log_start));
-        files + raft.log_bytes_after(log_start).saturating_sub(raft.log_bytes_after(newest))
-    }
-
-    /// Estimates how much space a new snapshot of `file_bytes` would lack, after the one that is being written and after
-    /// [`FORESIGHT_S`] more seconds of writes. Without writes, it is 0.
-    fn forecast_shortfall(
-        &self,
-        free_bytes: u64,
-        unfinished_bytes: u64,
-        file_bytes: u64,
-        credit: &LogCredit,
-        raft: &Raft,
-    ) -> u64 {
-        if self.growth_per_second() == 0 {
-            return 0;
-        }
-        let unwritten_bytes = if self.is_writing() { file_bytes.saturating_sub(unfinished_bytes) } else { 0 };
-        // Each byte takes space in the log, which grows by whole segments, and in the snapshot.
-        let coming_bytes = credit.segment_bytes() + 2 * FORESIGHT_S * self.growth_per_second();
-        let needed_bytes = unwritten_bytes + coming_bytes + file_bytes + 2 * credit.segment_bytes();
-        needed_bytes.saturating_sub(free_bytes.saturating_add(self.spare_bytes(raft)))
-    }
-
-    /// Handles a measurement of free disk space. If too little is free for the next snapshot plus two log segments, the
-    /// node drops its spare files. It accepts only deletes if that cannot help, or has not by the next measurement.
-    pub(crate) fn space_measured(
-        &mut self,
-        free_bytes: u64,
-        unfinished_bytes: u64,
-        state_bytes: u64,
-        credit: &mut LogCredit,
-        view: ClusterView<'_>,
-    ) {
-        let config = view.config;
-        let file_bytes = state_bytes / 50 * 51 + (64 << 10);
-        // A snapshot in progress needs space only for its unwritten part.
-        let needed_bytes = file_bytes.saturating_sub(unfinished_bytes) + 2 * credit.segment_bytes();
-        self.space_is_low = free_bytes < 2 * needed_bytes;
-        self.space_is_critical = free_bytes < needed_bytes + needed_bytes / 2;
-        let is_short = free_bytes < needed_bytes;
-        let was_short = std::mem::replace(&mut self.was_short, is_short);
-        // A snapshot in progress frees its predecessor when it is done. Writes may take one of the segments until then.
-        let is_about_to_free = self.is_writing() && needed_bytes - credit.segment_bytes() <= free_bytes;
-        let spare_bytes = if !was_short || is_about_to_free { self.spare_bytes(view.raft) } else { 0 };
-        let usable_bytes = free_bytes.saturating_add(spare_bytes + self.dropped_bytes);
-        let refuses = usable_bytes < needed_bytes;
-
-        let forecast_bytes =
-            self.forecast_shortfall(free_bytes, unfinished_bytes, file_bytes, credit, view.raft);
-        self.short_forecasts = if forecast_bytes > 0 { self.short_forecasts + 1 } else { 0 };
-        self.missing_bytes = if refuses {
-            needed_bytes - usable_bytes
-        } else if self.short_forecasts >= FORESIGHT_S {
-            // A history of that size is worth shortening, even if the writes will need more.
-            forecast_bytes.min(state_bytes / 4)
-        } else {
-            0
-        };
-
-        // The spares return only once there is space for the older snapshot, and for the log that follows it.
-        self.drops_spares = is_short || self.drops_spares && free_bytes < needed_bytes + 2 * file_bytes;
-        if is_short && !was_short {
-            self.keep_newest();
-            self.prune();
-        }
-        self.dropped_bytes = 0;
-
-        if !credit.set_space_is_short(refuses) {
-            return;
-        }
-        if refuses {
-            mark!(SnapshotSpaceLow);
-            warn!(
-                node = %config.name,
-                free_bytes,
-                needed_bytes,
-                "the disk is nearly full: accepting only deletes until there is space for the next snapshot"
-            );
-        } else {
-            info!(node = %config.name, free_bytes, "the disk has space again: accepting writes");
         }
     }
 }

@@ -61,7 +61,7 @@ impl Connection {
     }
 
     /// Another caller, whose calls a proxy passes on over the same connection.
-    fn stranger(&self) -> Self {
+    fn without_proof(&self) -> Self {
         let credentials = Credentials { proof: None, ..self.credentials.clone() };
         Self { responder: self.responder.clone(), credentials }
     }
@@ -96,7 +96,7 @@ async fn a_proof_goes_with_its_calls_and_not_with_their_connection() {
         Connection::dial(&responder, &caller, true).await;
 
         assert!(own.moved_to(&responder).is_accepted());
-        assert!(!own.stranger().is_accepted());
+        assert!(!own.without_proof().is_accepted());
         assert!(!own.moved_to(&node(1)).is_accepted(), "another process accepts it");
 
         responder.keep_older(&secret_to_wire(&node(0).secret().borrow()));
