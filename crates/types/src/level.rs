@@ -110,6 +110,8 @@ pub enum Feature {
     RestoreAgesKeys,
     /// A data directory records that its continuous backup has worked.
     BackupMarker,
+    /// A key can have a [`ValueType`](crate::ValueType).
+    ValueTypes,
 }
 
 impl Feature {
@@ -130,7 +132,11 @@ impl Feature {
             | Self::Purge
             | Self::Annotations
             | Self::HistoryByFolder => 6,
-            Self::CallProofs | Self::UndoForADay | Self::RestoreAgesKeys | Self::BackupMarker => 7,
+            Self::CallProofs
+            | Self::UndoForADay
+            | Self::RestoreAgesKeys
+            | Self::BackupMarker
+            | Self::ValueTypes => 7,
         }
     }
 

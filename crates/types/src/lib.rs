@@ -30,6 +30,7 @@ pub mod text;
 pub mod token;
 pub mod uploads;
 mod url;
+mod value_type;
 
 use std::fmt;
 
@@ -45,6 +46,7 @@ pub use names::{MAX_PEER_URLS, check_name, check_peer_urls, parse_advertised_url
 pub use quoting::{MAX_QUOTED_BYTES, quote, quote_half};
 pub use reason::Reason;
 pub use url::{HttpUrl, is_downgrade, is_tls_url};
+pub use value_type::{Kind, MAX_TYPED_SLASHES, Slash, UnknownType, ValueType};
 
 /// The etcd release whose behavior Lograft's implementation of etcd's API follows, and which it reports by default.
 pub const ETCD_VERSION: &str = "3.5.30";
