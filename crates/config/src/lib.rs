@@ -39,7 +39,6 @@ mod render;
 mod server;
 mod settings;
 mod size;
-pub mod yaml;
 
 #[cfg(test)]
 mod tests;

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use lograft_document::{Member, Node, Problem, yaml};
 use lograft_types::secret;
 use lograft_types::text::Limit;
 
 use super::table::Flag;
 use crate::layers::SettingValue;
-use crate::yaml::{self, Node, Problem};
 use crate::{CONFIG_FILE_SETTING, ConfigError, SETTINGS, SettingSource, env_name};
 
 /// Flags that etcd still accepts and ignores, with any value or none.
@@ -113,14 +113,14 @@ impl Input {
     fn read_section(&mut self, path: &Path, section: &str, entries: &Node) -> Result<(), ConfigError> {
         let malformed = |what: &str| ConfigError::Contradiction(format!("{}: {what}", path.display()));
         let members = match entries {
-            Node::Null => return Ok(()),
+            Node::Null | Node::Bare => return Ok(()),
             Node::Map(members) => members,
             Node::Text(_) | Node::Plain(_) | Node::Literal(_) | Node::List(_) => {
                 return Err(malformed("expected YAML of the form `name: value`"));
             }
         };
         let mut names = BTreeSet::new();
-        for yaml::Member { name, line, value } in members {
+        for Member { name, line, value } in members {
             if !names.insert(name) {
                 return Err(malformed(&format!("line {line} repeats a name")));
             }
@@ -177,7 +177,7 @@ fn scalar(value: &Node) -> Option<String> {
     match value {
         Node::Text(text) | Node::Plain(text) => Some(text.clone()),
         Node::Literal(text) => Some(yaml::normalize(text)),
-        Node::Null => Some(String::new()),
+        Node::Null | Node::Bare => Some(String::new()),
         Node::List(_) | Node::Map(_) => None,
     }
 }

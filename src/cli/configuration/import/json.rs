@@ -9,7 +9,7 @@ use std::time::UNIX_EPOCH;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use lograft_config::yaml::{MAX_DEPTH, Member, Node};
+use lograft_document::{MAX_DEPTH, Member, Node};
 use lograft_types::text::TextReader;
 use serde::Deserialize;
 use serde::de::{Deserializer, IgnoredAny, MapAccess, Visitor};

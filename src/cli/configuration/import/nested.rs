@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use lograft_client::nested::{Document, is_exact, is_index, is_typed};
-use lograft_config::yaml::{MAX_DEPTH, Member, Node};
+use lograft_document::{MAX_DEPTH, Member, Node};
 use serde::de::IgnoredAny;
 use serde_json::Value;
 
@@ -21,7 +21,7 @@ const _: () = assert!(lograft_client::nested::MAX_DEPTH <= MAX_DEPTH);
 /// Whether a document holds a scalar for which `test` is true.
 fn has_scalar(node: &Node, test: fn(&Node) -> bool) -> bool {
     match node {
-        Node::Null | Node::Text(_) | Node::Plain(_) | Node::Literal(_) => test(node),
+        Node::Null | Node::Bare | Node::Text(_) | Node::Plain(_) | Node::Literal(_) => test(node),
         Node::List(items) => items.iter().any(|item| has_scalar(item, test)),
         Node::Map(members) => members.iter().any(|member| has_scalar(&member.value, test)),
     }
@@ -31,7 +31,7 @@ fn has_scalar(node: &Node, test: fn(&Node) -> bool) -> bool {
 fn to_json(node: &Node) -> String {
     let member = |member: &Member| format!("{}:{}", Value::from(&*member.name), to_json(&member.value));
     match node {
-        Node::Null => "null".to_owned(),
+        Node::Null | Node::Bare => "null".to_owned(),
         Node::Literal(text) if is_boolean(text) => text.to_ascii_lowercase(),
         Node::Literal(text) if !is_yaml_only(text) => text.clone(),
         Node::Text(text) | Node::Plain(text) | Node::Literal(text) => Value::from(&**text).to_string(),
@@ -47,7 +47,7 @@ fn key_bytes(node: &Node, own_bytes: usize, indexes_lists: bool) -> usize {
     let total = match node {
         Node::Map(members) => members.iter().map(|member| inside(member.name.len(), &member.value)).sum(),
         Node::List(items) if indexes_lists => items.iter().map(|item| inside(1, item)).sum(),
-        Node::Null | Node::Text(_) | Node::Plain(_) | Node::Literal(_) | Node::List(_) => 0,
+        Node::Null | Node::Bare | Node::Text(_) | Node::Plain(_) | Node::Literal(_) | Node::List(_) => 0,
     };
     own_bytes.max(total)
 }
@@ -156,7 +156,7 @@ fn add_folder(
                 warn(&format!("it is stored as the text {text}; for Traefik, {advice}"));
                 (text, false)
             }
-            Node::Null => {
+            Node::Null | Node::Bare => {
                 contents.add_null(line, key)?;
                 continue;
             }

@@ -1,6 +1,6 @@
 //! TOML. Its tables are nested mappings.
 
-use lograft_config::yaml::{Member, Node};
+use lograft_document::{Member, Node};
 use toml::de::{DeTable, DeValue};
 
 use super::file::Invalid;

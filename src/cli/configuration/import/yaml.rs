@@ -3,7 +3,7 @@
 use std::num::NonZeroUsize;
 use std::sync::LazyLock;
 
-use lograft_config::yaml::{self, Member, Node, Problem};
+use lograft_document::{Member, Node, Problem, yaml};
 use regex::Regex;
 use serde_json::Value;
 
@@ -93,7 +93,7 @@ fn text_at<'a>(node: &'a Node, path: &str) -> Option<&'a str> {
             let path = path.strip_prefix('.')?;
             members.iter().find_map(|member| text_at(&member.value, path.strip_prefix(member.name.as_str())?))
         }
-        Node::Null | Node::Text(_) | Node::Plain(_) | Node::Literal(_) | Node::List(_) => None,
+        Node::Null | Node::Bare | Node::Text(_) | Node::Plain(_) | Node::Literal(_) | Node::List(_) => None,
     }
 }
 

@@ -12,48 +12,10 @@ use yaml_rust2::Yaml;
 use yaml_rust2::parser::{Event, Parser, Tag};
 use yaml_rust2::scanner::TScalarStyle;
 
-/// How deeply collections may be nested.
-pub const MAX_DEPTH: usize = 64;
+use crate::{MAX_DEPTH, Member, Node, Problem};
 
 /// How much anchors and aliases may copy. Nested aliases grow exponentially.
 const MAX_COPIED_BYTES: usize = 64 << 20;
-
-/// A part of a document.
-#[derive(Clone, Debug)]
-pub enum Node {
-    /// No value.
-    Null,
-    /// A string in quotes or in a block.
-    Text(String),
-    /// A string without quotes. YAML 1.1 may read it as another type.
-    Plain(String),
-    /// A number or a boolean, as it was written.
-    Literal(String),
-    /// A sequence.
-    List(Vec<Node>),
-    /// A mapping, in the order of the file. A name may occur twice.
-    Map(Vec<Member>),
-}
-
-/// An entry of a mapping.
-#[derive(Clone, Debug)]
-pub struct Member {
-    /// Its key.
-    pub name: String,
-    /// The line of its key.
-    pub line: usize,
-    /// Its value.
-    pub value: Node,
-}
-
-/// A problem in a file.
-#[derive(Debug)]
-pub struct Problem {
-    /// Where it is.
-    pub line: usize,
-    /// What it is.
-    pub why: String,
-}
 
 /// A document of a file.
 #[derive(Debug)]
@@ -84,7 +46,7 @@ pub fn parse(text: &str) -> Result<Vec<Document>, Problem> {
             // The parser accepts an alias to an earlier document, which would bypass the refusal.
             reader.anchors.clear();
         }
-        if refusal.is_some() || !matches!(root, Node::Null) {
+        if refusal.is_some() || !matches!(root, Node::Null | Node::Bare) {
             documents.push(Document { root, refusal });
         }
     }
@@ -92,7 +54,7 @@ pub fn parse(text: &str) -> Result<Vec<Document>, Problem> {
 }
 
 /// Spells the value of a [`Node::Literal`] as Rust does, so that `0x10` becomes `16`.
-pub(crate) fn normalize(literal: &str) -> String {
+pub fn normalize(literal: &str) -> String {
     let value = Yaml::from_str(literal);
     match (&value, value.as_f64()) {
         (Yaml::Integer(number), _) => number.to_string(),
@@ -171,7 +133,7 @@ impl Reader<'_> {
                 Node::Text(name) | Node::Plain(name) | Node::Literal(name) => {
                     members.push(Member { name, line, value })
                 }
-                Node::Null | Node::List(_) | Node::Map(_) => {
+                Node::Null | Node::Bare | Node::List(_) | Node::Map(_) => {
                     self.refuse(line, "a name must be text: render or quote a template such as {{ x }}")
                 }
             }
@@ -200,7 +162,7 @@ impl Reader<'_> {
             _ if depth > MAX_DEPTH || self.copied_bytes > MAX_COPIED_BYTES => {
                 return Err(self.invalid("its aliases expand too far: the limit is 64 MiB"));
             }
-            Node::Null => {}
+            Node::Null | Node::Bare => {}
             Node::Text(text) | Node::Plain(text) | Node::Literal(text) => self.copied_bytes += text.len(),
             Node::List(items) => items.iter().try_for_each(|item| self.charge(item, depth + 1))?,
             Node::Map(members) => {
@@ -231,7 +193,8 @@ fn is_string_tag(tag: &Tag) -> bool {
 
 fn plain(text: String) -> Node {
     match &*text {
-        "" | "~" | "null" | "Null" | "NULL" => Node::Null,
+        "" => Node::Bare,
+        "~" | "null" | "Null" | "NULL" => Node::Null,
         _ if text != "<<" && matches!(Yaml::from_str(&text), Yaml::String(_)) => Node::Plain(text),
         _ => Node::Literal(text),
     }
