@@ -38,14 +38,14 @@ type Fields = &'static [(&'static str, &'static [&'static str])];
 
 /// Fields that are omitted from a response if they are 0, false or empty.
 const OMITTED_IF_DEFAULT: Fields = &[
-    ("KeyValue", &["lease"]),
+    ("KeyValue", &["lease", "type"]),
     ("DeleteRangeResponse", &["prev_kvs", "more"]),
     ("WatchResponse", &["coalesced", "restart", "fragment", "lineage_id", "more_prefixes", "ancestors"]),
     ("Event", &["cause"]),
     ("Change", &["cause", "message"]),
     ("Schema", &["overrides"]),
     ("ChangesResponse", &["next_page_token", "compacted_through"]),
-    ("KeyVersion", &["lease", "value_compacted"]),
+    ("KeyVersion", &["lease", "value_compacted", "type"]),
     ("UndoKey", &["deadline_lost"]),
     ("TimeToLiveResponse", &["more"]),
     ("ListedTtl", &["lease"]),

@@ -122,6 +122,7 @@ fn stored_value(key: &[u8], stored: &VersionedValue) -> v1::KeyValue {
         lease: stored.lease.get(),
         key_bytes,
         value_bytes,
+        r#type: stored.value_type.to_field(),
     }
 }
 

@@ -1,6 +1,7 @@
 //! A key with its value and metadata.
 
 use bytes::Bytes;
+use lograft_types::ValueType;
 use serde::Deserialize;
 
 use crate::{Error, v1};
@@ -14,6 +15,7 @@ pub struct Entry {
     create_revision: u64,
     version: u64,
     lease: u64,
+    value_type: ValueType,
 }
 
 impl Entry {
@@ -77,6 +79,11 @@ impl Entry {
         if self.lease == 0 { None } else { Some(self.lease) }
     }
 
+    /// The type that the import of a nested document has given the key; [`ValueType::NONE`] if there is none.
+    pub const fn value_type(&self) -> ValueType {
+        self.value_type
+    }
+
     pub(crate) fn to_wire(&self) -> v1::KeyValue {
         v1::KeyValue {
             key_bytes: self.key.clone(),
@@ -85,6 +92,7 @@ impl Entry {
             create_revision: self.create_revision,
             version: self.version,
             lease: self.lease,
+            r#type: self.value_type.to_field(),
             ..Default::default()
         }
     }
@@ -104,6 +112,12 @@ impl From<v1::KeyValue> for Entry {
             create_revision: pair.create_revision,
             version: pair.version,
             lease: pair.lease,
+            // The field is empty without a type. A key whose type only a newer version knows is read as untyped.
+            value_type: if pair.r#type.is_empty() {
+                ValueType::NONE
+            } else {
+                pair.r#type.parse().unwrap_or_default()
+            },
         }
     }
 }

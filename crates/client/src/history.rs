@@ -75,6 +75,7 @@ impl From<v1::Change> for PastChange {
                 mod_revision: past.mod_revision,
                 version: past.version,
                 lease: past.lease,
+                r#type: past.r#type,
             })),
         });
         Self {

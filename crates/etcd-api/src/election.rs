@@ -68,7 +68,13 @@ pub(crate) async fn proclaim(
 ) -> Result<pb::ProclaimResponse, Failure> {
     let leader = request.leader.ok_or(NO_LEADER_KEY)?;
     let lease = lease_id(leader.lease).map_or(Attachment::Kept, Attachment::To);
-    let set = Op::Set { key: leader.key.clone(), value: Some(request.value), lease, prev_kv: false };
+    let set = Op::Set {
+        key: leader.key.clone(),
+        value: Some(request.value),
+        lease,
+        value_type: None,
+        prev_kv: false,
+    };
     match if_candidate(&call, leader, set).await? {
         (at, true) => Ok(pb::ProclaimResponse { header: header(at) }),
         (_, false) => Err(Failure::Protocol(Code::Unknown, "election: not leader")),

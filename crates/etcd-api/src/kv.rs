@@ -98,7 +98,7 @@ async fn read_one(
 }
 
 pub(crate) async fn put(call: Call, request: pb::PutRequest) -> Result<pb::PutResponse, Failure> {
-    let Op::Set { key, value, lease, prev_kv } = put_operation(request)? else {
+    let Op::Set { key, value, lease, prev_kv, .. } = put_operation(request)? else {
         unreachable!("a Put is a Set")
     };
     let options = WriteOptions { prev_kv, ..WriteOptions::default() };
@@ -226,6 +226,7 @@ fn put_operation(request: pb::PutRequest) -> Result<Op, Failure> {
         key,
         value: (!request.ignore_value).then_some(request.value),
         lease,
+        value_type: None,
         prev_kv: request.prev_kv,
     })
 }

@@ -219,6 +219,7 @@ impl State {
             mod_revision: revision,
             version: before.version + 1,
             lease: if put.ignore_lease { before.lease } else { lease_id(put.lease) },
+            ..before
         };
         self.change(revision, key, Some(after));
     }

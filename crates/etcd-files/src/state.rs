@@ -288,6 +288,7 @@ impl State {
             mod_revision: Revision::new(pair.mod_revision.cast_unsigned()),
             version: pair.version.cast_unsigned(),
             lease: LeaseId::new(pair.lease.cast_unsigned()),
+            ..VersionedValue::default()
         };
         let is_possible = !key.is_empty()
             && Revision::EMPTY_STORE < versioned.create_revision

@@ -183,11 +183,16 @@ impl Command {
         }
     }
 
-    /// The feature that the cluster needs for this command; `None` if every level has it.
+    /// The newest feature that the cluster needs for this command; `None` if every level has it.
     pub fn feature(&self) -> Option<Feature> {
         match self {
             Self::Idempotent(_, command) | Self::Authenticated(_, command) => command.feature(),
-            Self::Annotated(..) => Some(Feature::Annotations),
+            Self::Annotated(_, command) => command
+                .feature()
+                .into_iter()
+                .chain([Feature::Annotations])
+                .max_by_key(|feature| feature.level()),
+            Self::Txn(txn) if txn.states_type() => Some(Feature::ValueTypes),
             Self::Txn(txn) if txn.has_ttl() => Some(Feature::KeyTtl),
             Self::Txn(txn) if txn.is_large() => Some(Feature::LargeTxns),
             Self::Publish(_) => Some(Feature::Publish),

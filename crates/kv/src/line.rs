@@ -9,7 +9,7 @@ use std::borrow::{Borrow, Cow};
 use std::ops::Deref;
 use std::sync::Arc;
 
-use lograft_types::{LeaseId, LogIndex, Revision, is_default, level};
+use lograft_types::{LeaseId, LogIndex, Revision, ValueType, is_default, level};
 use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_128;
 
@@ -309,6 +309,9 @@ fn append_metadata(metadata: Metadata, out: &mut Vec<u8>) {
     if metadata.lease != LeaseId::NONE {
         append_json(",\"lease\":", metadata.lease.get(), out);
     }
+    if !metadata.value_type.is_none() {
+        append_json(",\"type\":", metadata.value_type, out);
+    }
 }
 
 /// Returns the length of a key's snapshot line in bytes, including the newline but not the value's field.
@@ -329,7 +332,11 @@ fn metadata_bytes(metadata: Metadata) -> u64 {
         LeaseId::NONE => 0,
         lease => r#","lease":"#.len() as u64 + digits(lease.get()),
     };
-    names as u64 + numbers.into_iter().map(digits).sum::<u64>() + lease
+    let value_type = match metadata.value_type {
+        ValueType::NONE => 0,
+        value_type => r#","type":"""#.len() + value_type.to_string().len(),
+    };
+    (names + value_type) as u64 + numbers.into_iter().map(digits).sum::<u64>() + lease
 }
 
 /// Returns the length of a lease's snapshot line in bytes, including the newline.

@@ -88,6 +88,8 @@ pub struct Store {
     totals: Totals,
     /// The total length of the keys and values.
     pair_bytes: u64,
+    /// The memory of the keys' types.
+    type_bytes: u64,
 }
 
 /// A key of the map and its value.
@@ -130,6 +132,7 @@ impl Store {
             revision: Revision::EMPTY_STORE,
             totals: Totals::default(),
             pair_bytes: 0,
+            type_bytes: 0,
         }
     }
 
@@ -181,6 +184,7 @@ impl Store {
     pub fn memory(&self) -> StateMemory {
         StateMemory {
             data_bytes: self.total_usage().memory_bytes()
+                + self.type_bytes
                 + self.leases.memory_bytes()
                 + 4 * (self.auth.totals().size_bytes + self.schemas.totals().size_bytes),
             history_bytes: self.history.size_bytes(),

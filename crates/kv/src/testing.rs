@@ -1,7 +1,7 @@
 //! Commands and selections for property tests.
 
 use bytes::Bytes;
-use lograft_types::{LeaseId, LogIndex, NodeId, Revision, level};
+use lograft_types::{LeaseId, LogIndex, NodeId, Revision, ValueType, level};
 use proptest::prelude::*;
 
 use crate::{
@@ -52,6 +52,11 @@ fn leases() -> impl Strategy<Value = LeaseId> {
     (1..4_u64).prop_map(LeaseId::new)
 }
 
+fn value_types() -> impl Strategy<Value = ValueType> {
+    prop::sample::select(vec!["none", "number", "text", "text?", "json:lfn"])
+        .prop_map(|text| text.parse().unwrap())
+}
+
 fn labels() -> impl Strategy<Value = Label> {
     ("[a\"é]{0,3}", 0..3_u64).prop_map(|(name, since_s)| Label { name, since_s })
 }
@@ -86,8 +91,8 @@ pub(crate) fn transactions(key: BoxedStrategy<Bytes>) -> impl Strategy<Value = T
     ];
     let kept_or_new = prop::option::weighted(0.9, value());
     let op = prop_oneof![
-        3 => (key.clone(), kept_or_new, attachment, any::<bool>())
-            .prop_map(|(key, value, lease, prev_kv)| Op::Set { key, value, lease, prev_kv }),
+        3 => (key.clone(), kept_or_new, attachment, prop::option::weighted(0.15, value_types()), any::<bool>())
+            .prop_map(|(key, value, lease, value_type, prev_kv)| Op::Set { key, value, lease, value_type, prev_kv }),
         1 => (key.clone(), any::<bool>()).prop_map(|(key, prev_kv)| Op::Delete { key, prev_kv }),
         1 => (range, any::<bool>()).prop_map(|(range, prev_kv)| Op::DeleteRange { range, prev_kv }),
         1 => key.prop_map(|key| Op::Get { key }),

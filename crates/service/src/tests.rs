@@ -604,7 +604,8 @@ async fn a_large_write_waits_for_memory_before_it_is_applied() {
 async fn a_large_transaction_is_proposed_once() {
     let fixture = Fixture::new(LONG_MS).await;
     let value = Some(vec![0; 1 << 20].into());
-    let mut success = vec![Op::Set { key: "k".into(), value, lease: Attachment::None, prev_kv: false }];
+    let mut success =
+        vec![Op::Set { key: "k".into(), value, lease: Attachment::None, value_type: None, prev_kv: false }];
     success.resize(5, Op::Get { key: "k".into() });
     let txn = Txn { success, ..Txn::default() };
     let context = fixture.context("").await;

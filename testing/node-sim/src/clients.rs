@@ -272,7 +272,13 @@ impl Clients {
             self.chance.pick(&[Ordering::Equal, Ordering::Equal, Ordering::NotEqual, Ordering::Less]);
         let compare = vec![Compare { keys: CompareTarget::Key(key.clone()), result, operand }];
         let value = |part: &str| Bytes::from(format!("v{}{part}", token.0));
-        let set = |key, value| Op::Set { key, value: Some(value), lease: Attachment::None, prev_kv: true };
+        let set = |key, value| Op::Set {
+            key,
+            value: Some(value),
+            lease: Attachment::None,
+            value_type: None,
+            prev_kv: true,
+        };
         let change = match self.chance.below(4) {
             0 => Op::Delete { key: key.clone(), prev_kv: true },
             1 => Op::DeleteRange { range: KeyRange::prefix(&key), prev_kv: true },

@@ -105,6 +105,7 @@ impl Holders {
             key,
             value: Some(Bytes::from(format!("v{}", token.0))),
             lease: attachment,
+            value_type: None,
             prev_kv: true,
         };
         let fenced = |op| {

@@ -475,7 +475,7 @@ impl<'m> Trial<'m> {
         let succeeded = txn.compare.iter().all(|compare| before.holds(compare));
         let operations = if succeeded { &txn.success } else { &txn.failure };
         let effects = operations.iter().map(|operation| match operation {
-            Op::Set { key, value, lease, prev_kv } => {
+            Op::Set { key, value, lease, prev_kv, .. } => {
                 let value = value.as_ref().expect("simulated clients give a value");
                 let prev = self.set(key, value, *lease).filter(|_| *prev_kv);
                 OpEffect::Set { prev: prev.map(|prev| prev.with_key(key)) }
@@ -527,6 +527,7 @@ impl<'m> Trial<'m> {
                 Attachment::To(lease) => lease,
                 Attachment::Ttl { .. } => unreachable!("the simulated clients grant their leases"),
             },
+            ..VersionedValue::default()
         };
         self.left.insert(key.clone(), Some(versioned));
         self.order.push(key.clone());

@@ -187,7 +187,8 @@ fn key_diff(diff: &KeyDiff, with_values: bool) -> v1::KeyDiff {
 }
 
 fn key_version(version: &Version, with_value: bool) -> v1::KeyVersion {
-    let Metadata { size_bytes, create_revision, mod_revision, version: count, lease } = version.metadata();
+    let Metadata { size_bytes, create_revision, mod_revision, version: count, lease, value_type } =
+        version.metadata();
     let stored = version.retained().filter(|_| with_value);
     let (value, value_bytes) =
         stored.map(|stored| text_or_bytes(&stored.to_versioned().value)).unwrap_or_default();
@@ -200,6 +201,7 @@ fn key_version(version: &Version, with_value: bool) -> v1::KeyVersion {
         version: count,
         lease: lease.get(),
         value_compacted: version.retained().is_none(),
+        r#type: value_type.to_field(),
     }
 }
 

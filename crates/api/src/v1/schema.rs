@@ -3,7 +3,7 @@
 use lograft_kv::Schema;
 use lograft_proto::v1;
 use lograft_service::{Apply, Error, KeyChange};
-use lograft_types::Revision;
+use lograft_types::{Revision, quote};
 
 use super::{bound, either, header, request_id, txn};
 use crate::call::Call;
@@ -52,8 +52,16 @@ fn key_change(change: v1::KeyChange) -> Result<KeyChange, Error> {
     if change.delete && (!value.is_empty() || change.ttl_ms.is_some()) {
         return Err(Error::invalid("a change with delete has a value or a TTL: give one of them"));
     }
+    if change.delete && !change.r#type.is_empty() {
+        return Err(Error::invalid("a change with delete has a type: give one of them"));
+    }
+
+    let key = either("key", (change.key, change.key_bytes))?;
+    let invalid = |error| Error::invalid(format!("key {}: {error}", quote(&key)));
+    let value_type = (!change.r#type.is_empty()).then(|| change.r#type.parse().map_err(invalid));
     Ok(KeyChange {
-        key: either("key", (change.key, change.key_bytes))?,
+        value_type: value_type.transpose()?,
+        key,
         value: (!change.delete).then_some(value),
         ttl_ms: change.ttl_ms,
         if_mod_revision: change.if_mod_revision.map(Revision::new),

@@ -66,7 +66,7 @@ impl Converter<'_> {
                 check_no_options(set.if_mod_revision, set.if_lease, [&set.request_id, &set.message])?;
                 let prev_kv = set.prev_kv;
                 let (key, value, lease) = kv::set_arguments(set)?;
-                Op::Set { key, value, lease, prev_kv }
+                Op::Set { key, value, lease, value_type: None, prev_kv }
             }
             Some(Wire::Delete(delete)) => {
                 check_no_options(

@@ -161,7 +161,7 @@ fn attaching_a_key_cannot_block_keep_alives_of_an_unowned_lease() {
     let attach = |key: &'static str| {
         let key = Bytes::from_static(key.as_bytes());
         let value = Some(Bytes::new());
-        let set = Op::Set { key, value, lease: Attachment::To(lease), prev_kv: false };
+        let set = Op::Set { key, value, lease: Attachment::To(lease), value_type: None, prev_kv: false };
         Command::Txn(Txn { success: vec![set], ..Txn::default() })
     };
     bench.run(&attach("locks/1"));
@@ -202,8 +202,13 @@ fn a_removed_and_recreated_role_has_no_users() {
 fn every_part_of_a_transaction_needs_permission_whether_it_runs_or_not() {
     let key = bytes("a/1");
     let value = Some(bytes("v"));
-    let set_op =
-        |prev_kv| Op::Set { key: key.clone(), value: value.clone(), lease: Attachment::None, prev_kv };
+    let set_op = |prev_kv| Op::Set {
+        key: key.clone(),
+        value: value.clone(),
+        lease: Attachment::None,
+        value_type: None,
+        prev_kv,
+    };
     let range = |start: &str| KeyRange::prefix(&bytes(start));
     let list = |start: &str| Op::List(Selection { range: range(start), ..Selection::default() });
     let compare = |keys| Compare { keys, result: Ordering::Equal, operand: Operand::Version(0) };
@@ -329,8 +334,13 @@ fn revoking_a_lease_needs_write_permission_on_its_keys_except_for_the_leader() {
             bench.run_as("root", Command::Grant { lease, ttl_ms: 1, label: None }),
             Effect::Granted { lease }
         );
-        let attached =
-            Op::Set { key: bytes(key), value: Some(bytes("")), lease: Attachment::To(lease), prev_kv: false };
+        let attached = Op::Set {
+            key: bytes(key),
+            value: Some(bytes("")),
+            lease: Attachment::To(lease),
+            value_type: None,
+            prev_kv: false,
+        };
         assert!(matches!(bench.run_as("root", txn(attached)), Effect::Txn(_)));
     }
     bench.change(AccessChange::Enable);
@@ -356,7 +366,7 @@ fn with_a_lease(bench: &mut Bench, lease: LeaseId) {
 
 fn attach(key: &str, lease: LeaseId) -> Command {
     let lease = Attachment::To(lease);
-    txn(Op::Set { key: bytes(key), value: Some(bytes("")), lease, prev_kv: false })
+    txn(Op::Set { key: bytes(key), value: Some(bytes("")), lease, value_type: None, prev_kv: false })
 }
 
 #[test]
@@ -621,7 +631,13 @@ fn the_work_of_many_quotas_does_not_multiply_with_the_operations() {
     let mut success = Vec::new();
     for number in 0..100 {
         let key = bytes(&format!("a/new/{number}"));
-        success.push(Op::Set { key, value: Some(bytes("v")), lease: Attachment::None, prev_kv: false });
+        success.push(Op::Set {
+            key,
+            value: Some(bytes("v")),
+            lease: Attachment::None,
+            value_type: None,
+            prev_kv: false,
+        });
         let range = KeyRange::prefix(&bytes(&format!("a/old/{number}/")));
         success.push(Op::DeleteRange { range, prev_kv: false });
     }

@@ -1,7 +1,7 @@
 //! The results of commands: returned to clients, and stored to deduplicate requests that have an id.
 
 use bytes::Bytes;
-use lograft_types::{LeaseId, Revision};
+use lograft_types::{LeaseId, Revision, ValueType};
 use serde::{Deserialize, Serialize};
 
 use crate::map::stored_value::StoredValue;
@@ -285,6 +285,9 @@ pub struct VersionedValue {
     pub version: u64,
     /// The lease that the key is attached to; 0: none.
     pub lease: LeaseId,
+    /// The key's type.
+    #[serde(rename = "type", default, skip_serializing_if = "ValueType::is_none")]
+    pub value_type: ValueType,
 }
 
 impl VersionedValue {

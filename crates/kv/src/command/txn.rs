@@ -6,7 +6,7 @@
 //! Caveat: nothing here limits how many operations there are.
 
 use bytes::Bytes;
-use lograft_types::{LeaseId, Revision};
+use lograft_types::{LeaseId, Revision, ValueType};
 use serde::{Deserialize, Serialize};
 
 use crate::command::effect::{KeyValue, OpEffect, TxnEffect};
@@ -63,6 +63,9 @@ pub enum Op {
         value: Option<Bytes>,
         /// The lease that the key is attached to from now on.
         lease: Attachment,
+        /// The type that the write states. Without one, a new value [inherits](ValueType::inherited) the key's type,
+        /// and a kept value keeps it.
+        value_type: Option<ValueType>,
         /// Return the previous key-value pair.
         prev_kv: bool,
     },
@@ -223,6 +226,15 @@ impl Txn {
         self.operations().any(|operation| match operation {
             Op::Set { lease, .. } => matches!(lease, Attachment::Ttl { .. }),
             Op::Txn(txn) => txn.has_ttl(),
+            Op::Delete { .. } | Op::DeleteRange { .. } | Op::Get { .. } | Op::List(_) => false,
+        })
+    }
+
+    /// Whether any branch states the type of a key.
+    pub fn states_type(&self) -> bool {
+        self.operations().any(|operation| match operation {
+            Op::Set { value_type, .. } => value_type.is_some(),
+            Op::Txn(txn) => txn.states_type(),
             Op::Delete { .. } | Op::DeleteRange { .. } | Op::Get { .. } | Op::List(_) => false,
         })
     }

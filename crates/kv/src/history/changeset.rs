@@ -5,7 +5,7 @@ use std::slice;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lograft_types::{LeaseId, MAX_NAME_BYTES, Revision};
+use lograft_types::{LeaseId, MAX_NAME_BYTES, Revision, ValueType};
 
 use super::place::{Place, Shared};
 use crate::command::effect::VersionedValue;
@@ -126,19 +126,22 @@ pub struct Metadata {
     pub version: u64,
     /// The lease that the key was attached to; 0: none.
     pub lease: LeaseId,
+    /// The key's type.
+    pub value_type: ValueType,
 }
 
 impl Metadata {
     pub(crate) fn new(versioned: &VersionedValue) -> Self {
-        let &VersionedValue { ref value, create_revision, mod_revision, version, lease } = versioned;
+        let &VersionedValue { ref value, create_revision, mod_revision, version, lease, value_type } =
+            versioned;
         let size_bytes = u32::try_from(value.len()).expect("a value must fit into a log entry");
-        Self { size_bytes, create_revision, mod_revision, version, lease }
+        Self { size_bytes, create_revision, mod_revision, version, lease, value_type }
     }
 
     /// Returns the version with an empty value.
     pub const fn without_value(self) -> VersionedValue {
-        let Self { create_revision, mod_revision, version, lease, .. } = self;
-        VersionedValue { value: Bytes::new(), create_revision, mod_revision, version, lease }
+        let Self { create_revision, mod_revision, version, lease, value_type, .. } = self;
+        VersionedValue { value: Bytes::new(), create_revision, mod_revision, version, lease, value_type }
     }
 }
 

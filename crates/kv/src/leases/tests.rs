@@ -39,7 +39,7 @@ fn revoke(lease: LeaseId) -> Command {
 }
 
 fn set(key: &str, value: Option<&str>, lease: Attachment) -> Command {
-    let set = Op::Set { key: bytes(key), value: value.map(bytes), lease, prev_kv: false };
+    let set = Op::Set { key: bytes(key), value: value.map(bytes), lease, value_type: None, prev_kv: false };
     Command::Txn(Txn { success: vec![set], ..Txn::default() })
 }
 

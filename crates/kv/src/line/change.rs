@@ -139,9 +139,10 @@ impl<'a> ChangeLine<'a> {
     /// Returns the line's hash; see [`crate::store::state_hash`].
     pub(crate) fn hash(&self) -> u128 {
         let Record { key, is_delete, cause, before } = &*self.record;
-        let (size_bytes, create_revision, version, lease) =
+        let (size_and_type, create_revision, version, lease) =
             before.metadata().map_or((0, 0, 0, LeaseId::NONE), |old| {
-                (old.size_bytes.into(), old.create_revision.get(), old.version, old.lease)
+                let size_and_type = u64::from(old.size_bytes) + (u64::from(old.value_type.bits()) << 32);
+                (size_and_type, old.create_revision.get(), old.version, old.lease)
             });
         let numbers = [
             self.revision.get(),
@@ -149,7 +150,7 @@ impl<'a> ChangeLine<'a> {
             self.author.as_ref().map_or(0, |author| author.time_ms),
             u64::from(*is_delete) + cause.map_or(0, |cause| cause as u64) + (u64::from(self.is_import) << 32),
             before.since().get(),
-            size_bytes,
+            size_and_type,
             create_revision,
             version,
             lease.get(),

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use lograft_types::mismatch::Mismatch;
-use lograft_types::{LeaseId, Revision};
+use lograft_types::{LeaseId, Revision, ValueType};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -130,7 +130,7 @@ fn parse_tombstone(lines: &[u8]) -> Option<ParsedLine> {
     Some((Line::Tombstone(Key::from(&*key), revision), lines.len() - rest.len()))
 }
 
-/// Consumes the revisions, version and lease of a key, and returns them with an empty value.
+/// Consumes the revisions, version, lease and type of a key, and returns them with an empty value.
 pub(super) fn take_metadata(rest: &mut &[u8]) -> Option<VersionedValue> {
     skip(rest, b",\"create_revision\":")?;
     let create_revision = Revision::new(take_number(rest)?);
@@ -142,8 +142,20 @@ pub(super) fn take_metadata(rest: &mut &[u8]) -> Option<VersionedValue> {
         Some(()) => LeaseId::new(take_number(rest).filter(|lease| *lease > 0)?),
         None => LeaseId::NONE,
     };
-    Some(VersionedValue { value: Bytes::new(), create_revision, mod_revision, version, lease })
+    let value_type = match skip(rest, b",\"type\":\"") {
+        Some(()) => take_type(rest)?,
+        None => ValueType::NONE,
+    };
+    Some(VersionedValue { value: Bytes::new(), create_revision, mod_revision, version, lease, value_type })
         .filter(is_possible)
+}
+
+/// Consumes a type other than [`ValueType::NONE`], and its closing quote.
+fn take_type(rest: &mut &[u8]) -> Option<ValueType> {
+    let end = memchr::memchr(b'"', rest)?;
+    let value_type: ValueType = str::from_utf8(&rest[..end]).ok()?.parse().ok()?;
+    *rest = &rest[end + 1..];
+    (!value_type.is_none()).then_some(value_type)
 }
 
 /// Consumes a decimal number without leading zeros, as [`Line::append_to`] writes it.
@@ -236,6 +248,8 @@ struct RawPair {
     version: u64,
     #[serde(default)]
     lease: LeaseId,
+    #[serde(default, rename = "type")]
+    value_type: ValueType,
 }
 
 /// The fields that a tombstone's line may have.

@@ -62,7 +62,7 @@ pub(super) fn take_change(rest: &mut &[u8]) -> Option<ChangeLine<'static>> {
 /// Describes a line that [`take_change`] rejected.
 pub(super) fn change_error(line: &[u8]) -> Mismatch {
     const FIELDS: &str = "change time_ms op user user64 message message64 import delete cause key key64 \
-                          absent_since size value value64 create_revision mod_revision version lease";
+                          absent_since size value value64 create_revision mod_revision version lease type";
     let fields: BTreeMap<String, IgnoredAny> = serde_json::from_slice(line).unwrap_or_default();
     match fields.keys().find(|name| !FIELDS.split(' ').any(|known| known == *name)) {
         Some(name) => Mismatch::UnknownField(name.clone()),

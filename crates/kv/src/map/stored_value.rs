@@ -7,7 +7,7 @@ use std::fmt;
 use std::ops::Deref;
 
 use bytes::Bytes;
-use lograft_types::{LeaseId, Revision};
+use lograft_types::{LeaseId, Revision, ValueType};
 use serde::{Deserialize, Serialize};
 use triomphe::ThinArc;
 use twox_hash::XxHash3_128;
@@ -23,7 +23,7 @@ use crate::map::ordered_map::MapValue;
 /// Nothing replicated depends on this limit.
 const INLINE_BYTES: usize = 256;
 
-/// A value with its revisions, version and lease, shared by the map, its clones, the history and watch events. A clone
+/// A value with its revisions, version, lease and type, shared by the map, its clones, the history and watch events. A clone
 /// never allocates. Dereferences to its [`ValueHeader`].
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(from = "VersionedValue", into = "VersionedValue")]
@@ -45,6 +45,9 @@ pub struct ValueHeader {
 #[derive(Debug)]
 struct Extra {
     lease: LeaseId,
+    value_type: ValueType,
+    /// The length of a large value's field in a snapshot line. It is not in [`Large`], where it would need padding.
+    field_bytes: u32,
     /// `None`: the value follows the header.
     large: Option<Large>,
 }
@@ -55,8 +58,6 @@ struct Large {
     value: Bytes,
     /// Held as bytes because the alignment of `u128` would enlarge [`Extra`].
     hash: [u8; 16],
-    /// The length of the value's field in a snapshot line.
-    field_bytes: u64,
 }
 
 impl StoredValue {
@@ -77,25 +78,26 @@ impl StoredValue {
             return Self::from_parts(Metadata::new(&versioned), None, &versioned.value);
         }
         let metadata = Metadata::new(&versioned);
-        let field_bytes = field_bytes(&versioned);
-        let large = Large {
-            hash: XxHash3_128::oneshot(&versioned.value).to_le_bytes(),
-            field_bytes,
-            value: versioned.value,
-        };
-        Self::from_parts(metadata, Some(large), &[])
+        let field_bytes = u32::try_from(field_bytes(&versioned)).expect("a value must fit into a log entry");
+        let large =
+            Large { hash: XxHash3_128::oneshot(&versioned.value).to_le_bytes(), value: versioned.value };
+        Self::from_parts(metadata, Some((large, field_bytes)), &[])
     }
 
-    fn from_parts(metadata: Metadata, large: Option<Large>, inline: &[u8]) -> Self {
-        let Metadata { create_revision, mod_revision, version, lease, .. } = metadata;
-        let extra = (lease != LeaseId::NONE || large.is_some()).then(|| Box::new(Extra { lease, large }));
+    fn from_parts(metadata: Metadata, large: Option<(Large, u32)>, inline: &[u8]) -> Self {
+        let Metadata { create_revision, mod_revision, version, lease, value_type, .. } = metadata;
+        let has_extra = lease != LeaseId::NONE || !value_type.is_none() || large.is_some();
+        let extra = has_extra.then(|| {
+            let (large, field_bytes) = large.unzip();
+            Box::new(Extra { lease, value_type, field_bytes: field_bytes.unwrap_or(0), large })
+        });
         let header = ValueHeader { create_revision, mod_revision, version, extra };
         Self(ThinArc::from_header_and_slice(header, inline))
     }
 
-    /// Returns the same value with the revisions, version and lease of `metadata`. Does not read a large value.
+    /// Returns the same value with the revisions, version, lease and type of `metadata`. Does not read a large value.
     pub(crate) fn with_metadata(&self, metadata: Metadata) -> Self {
-        Self::from_parts(metadata, self.large().cloned(), &self.0.slice)
+        Self::from_parts(metadata, self.large().cloned().zip(self.large_field_bytes()), &self.0.slice)
     }
 
     /// Moves the value to new allocations, unless another owner would keep the old ones. Returns whether it did.
@@ -106,13 +108,25 @@ impl StoredValue {
             return false;
         }
         let large = self.large().map(|large| Large { value: Bytes::copy_from_slice(&large.value), ..*large });
-        *self = Self::from_parts(self.metadata(), large, &self.0.slice);
+        *self = Self::from_parts(self.metadata(), large.zip(self.large_field_bytes()), &self.0.slice);
         true
     }
 
     #[inline]
     fn large(&self) -> Option<&Large> {
         self.extra.as_ref()?.large.as_ref()
+    }
+
+    #[inline]
+    fn large_field_bytes(&self) -> Option<u32> {
+        let extra = self.extra.as_ref()?;
+        extra.large.is_some().then_some(extra.field_bytes)
+    }
+
+    /// Returns the key's type.
+    #[inline]
+    pub fn value_type(&self) -> ValueType {
+        self.extra.as_ref().map_or(ValueType::NONE, |extra| extra.value_type)
     }
 
     /// Returns the lease that the key is attached to; 0: none.
@@ -142,7 +156,14 @@ impl StoredValue {
     pub(crate) fn to_versioned_with(&self, copy: impl FnOnce(&[u8]) -> Bytes) -> VersionedValue {
         let ValueHeader { create_revision, mod_revision, version, .. } = **self;
         let value = self.large().map_or_else(|| copy(&self.0.slice), |large| large.value.clone());
-        VersionedValue { value, create_revision, mod_revision, version, lease: self.lease() }
+        VersionedValue {
+            value,
+            create_revision,
+            mod_revision,
+            version,
+            lease: self.lease(),
+            value_type: self.value_type(),
+        }
     }
 
     /// Returns the number of bytes that [`Self::to_versioned`] copies.
@@ -155,7 +176,14 @@ impl StoredValue {
     pub fn metadata(&self) -> Metadata {
         let ValueHeader { create_revision, mod_revision, version, .. } = **self;
         let size_bytes = u32::try_from(self.value().len()).expect("a value must fit into a log entry");
-        Metadata { size_bytes, create_revision, mod_revision, version, lease: self.lease() }
+        Metadata {
+            size_bytes,
+            create_revision,
+            mod_revision,
+            version,
+            lease: self.lease(),
+            value_type: self.value_type(),
+        }
     }
 
     /// Returns the XXH3-128 of the value.
@@ -167,7 +195,7 @@ impl StoredValue {
     /// Returns the length of the pair's snapshot line in bytes, including the newline.
     pub(crate) fn line_bytes(&self, key: &[u8]) -> u64 {
         let field_bytes =
-            self.large().map_or_else(|| value_field_bytes(&self.0.slice), |large| large.field_bytes);
+            self.large_field_bytes().map_or_else(|| value_field_bytes(&self.0.slice), u64::from);
         line_bytes_without_value(key, self.metadata()) + field_bytes
     }
 
@@ -238,7 +266,9 @@ mod tests {
     fn versioned(value: Vec<u8>, version: u64) -> VersionedValue {
         let create_revision = Revision::new(2);
         let mod_revision = Revision::new(version + 1);
-        VersionedValue { value: value.into(), create_revision, mod_revision, version, lease: LeaseId::new(7) }
+        let lease = LeaseId::new(7);
+        let value_type = if version == 1 { ValueType::NONE } else { "text?:n".parse().unwrap() };
+        VersionedValue { value: value.into(), create_revision, mod_revision, version, lease, value_type }
     }
 
     #[test]
@@ -277,5 +307,7 @@ mod tests {
         assert!(stored.extra.is_none());
         // With the reference count. mimalloc adds 7 bytes for alignment, and its size class after 160 is 192.
         assert_eq!(size_of::<usize>() + size_of_val(&*stored.0), 152);
+        // A type takes no space of its own beside a lease or a large value, nor in a record of the history.
+        assert_eq!((size_of::<Extra>(), size_of::<Metadata>()), (64, 40));
     }
 }

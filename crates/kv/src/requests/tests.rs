@@ -208,7 +208,13 @@ fn a_clone_has_the_same_request_records() {
 fn a_long_response_is_not_remembered() {
     let mut store = Store::new();
     run(&mut store, &set("long", &"x".repeat(5000)));
-    let keep = Op::Set { key: bytes("long"), value: None, lease: crate::Attachment::None, prev_kv: true };
+    let keep = Op::Set {
+        key: bytes("long"),
+        value: None,
+        lease: crate::Attachment::None,
+        value_type: None,
+        prev_kv: true,
+    };
     let swap = Command::Txn(Txn { success: vec![keep], ..Txn::default() });
     let size_bytes = |store: &Store| store.size_bytes() - store.history_line_bytes();
     let before = size_bytes(&store);

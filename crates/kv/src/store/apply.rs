@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use lograft_types::level::Feature;
-use lograft_types::{LeaseId, LogIndex, Revision, mark};
+use lograft_types::{LeaseId, LogIndex, Revision, ValueType, mark};
 
 use super::Store;
 use super::early_rules::EarlyRule;
@@ -30,7 +30,7 @@ use crate::line::Totals;
 use crate::line::change::{HistoryLine, Purge};
 use crate::map::stored_value::StoredValue;
 use crate::requests::OtherRequest;
-use crate::store::capacity::deletion_bytes;
+use crate::store::capacity::{deletion_bytes, type_bytes};
 use crate::store::cluster_state::Publication;
 
 /// How many surplus tombstones a command evicts, in addition to one per key that it changes. The limit keeps a small
@@ -83,8 +83,14 @@ impl<'a> DecodedEntry<'a> {
 }
 
 impl StoredValue {
-    /// Returns a key's value after a Set at revision `next`. If `value` is `None`, the key keeps its current value.
-    fn after(prev: Option<&Self>, value: Option<Bytes>, lease: Attachment, next: Revision) -> Self {
+    /// Returns a key's value after a Set at revision `next`. See [`Op::Set`] for the arguments.
+    fn after(
+        prev: Option<&Self>,
+        value: Option<Bytes>,
+        lease: Attachment,
+        stated: Option<ValueType>,
+        next: Revision,
+    ) -> Self {
         let (create_revision, version) =
             prev.map_or((next, 1), |prev| (prev.create_revision, prev.version + 1));
         let lease = match lease {
@@ -93,13 +99,20 @@ impl StoredValue {
             Attachment::To(lease) => lease,
             Attachment::Ttl { .. } => unreachable!("the lease for a TTL is created before its key is set"),
         };
-        let versioned = |value| VersionedValue { value, create_revision, mod_revision: next, version, lease };
+        let kept = prev.map_or(ValueType::NONE, Self::value_type);
+        let value_type = stated.unwrap_or(if value.is_some() { kept.inherited() } else { kept });
+        let versioned =
+            |value| VersionedValue { value, create_revision, mod_revision: next, version, lease, value_type };
         match (value, prev) {
             // The command was just decoded, so its value is no slice of a larger buffer.
             (Some(value), _) => versioned(value).into(),
-            (None, Some(prev)) => {
-                prev.with_metadata(Metadata { mod_revision: next, version, lease, ..prev.metadata() })
-            }
+            (None, Some(prev)) => prev.with_metadata(Metadata {
+                mod_revision: next,
+                version,
+                lease,
+                value_type,
+                ..prev.metadata()
+            }),
             (None, None) => versioned(Bytes::new()).into(),
         }
     }
@@ -223,7 +236,9 @@ impl Store {
                     Some(found) => Effect::ConditionFailed { found },
                     None => match self.quota_refusal(user, |_| Growth::for_set(&key, value.len())) {
                         Some(refusal) => Effect::Refused(refusal),
-                        None => Effect::Set { prev: self.set(&key, Some(value), Attachment::None, next) },
+                        None => {
+                            Effect::Set { prev: self.set(&key, Some(value), Attachment::None, None, next) }
+                        }
                     },
                 }
             }
@@ -503,12 +518,12 @@ impl Store {
         let mut effects = Vec::with_capacity(operations.len());
         for operation in operations {
             effects.push(match operation {
-                Op::Set { key, value, lease, prev_kv } => {
+                Op::Set { key, value, lease, value_type, prev_kv } => {
                     let lease = match *lease {
                         Attachment::Ttl { ttl_ms } => Attachment::To(self.start_ttl(user, key, ttl_ms, next)),
                         Attachment::None | Attachment::Kept | Attachment::To(_) => *lease,
                     };
-                    let prev = self.set(key, value.clone(), lease, next);
+                    let prev = self.set(key, value.clone(), lease, *value_type, next);
                     OpEffect::Set {
                         prev: prev.filter(|_| *prev_kv).map(|prev| prev.to_versioned().with_key(key)),
                     }
@@ -578,14 +593,16 @@ impl Store {
         key: &[u8],
         value: Option<Bytes>,
         lease: Attachment,
+        value_type: Option<ValueType>,
         next: Revision,
     ) -> Option<StoredValue> {
         self.revision = next;
         let mut attached = LeaseId::NONE;
         let prev = self.map.update(key, |before| {
-            let stored = StoredValue::after(before, value, lease, next);
+            let stored = StoredValue::after(before, value, lease, value_type, next);
             self.totals.add(Totals::of_pair(key, &stored));
             self.pair_bytes += (key.len() + stored.value().len()) as u64;
+            self.type_bytes += type_bytes(stored.value_type());
             // Hashing a large value costs as much as many small keys.
             self.touched_keys += stored.value().len() / HASHED_BYTES;
             attached = stored.lease();
@@ -665,6 +682,7 @@ impl Store {
         let line = Totals::of_pair(key, stored);
         self.totals.subtract(line);
         self.pair_bytes -= (key.len() + stored.value().len()) as u64;
+        self.type_bytes -= type_bytes(stored.value_type());
         let line_bytes = u32::try_from(line.size_bytes).expect("a pair must fit into a log entry");
         Before::Retained { stored: stored.clone(), hash: line.hash_sum.to_le_bytes(), line_bytes }
     }

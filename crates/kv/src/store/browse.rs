@@ -228,8 +228,13 @@ mod tests {
     }
 
     fn set(store: &mut Store, key: &[u8], lease: Attachment) {
-        let set =
-            Op::Set { key: Bytes::copy_from_slice(key), value: Some("value".into()), lease, prev_kv: false };
+        let set = Op::Set {
+            key: Bytes::copy_from_slice(key),
+            value: Some("value".into()),
+            lease,
+            value_type: None,
+            prev_kv: false,
+        };
         apply(store, &Command::Txn(Txn { success: vec![set], ..Txn::default() }));
     }
 

@@ -8,6 +8,7 @@
 //!
 //! All numbers here decide what is evicted or refused, so nodes that disagreed about them would diverge.
 
+use lograft_types::ValueType;
 use lograft_types::level::{self, Feature};
 use serde::{Deserialize, Serialize};
 
@@ -52,7 +53,7 @@ pub struct Capacity {
 /// The estimated memory of a store by purpose, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StateMemory {
-    /// Keys, values, leases, users and roles.
+    /// Keys, values, types, leases, users, roles and schemas.
     pub data_bytes: u64,
     /// The history, as [`HistoryStatus`](crate::HistoryStatus) counts it.
     pub history_bytes: u64,
@@ -157,6 +158,11 @@ impl Capacity {
         let free_bytes = self.memory_bytes.saturating_sub(state.total_bytes());
         free_bytes.saturating_add(self.nominal_bytes / remainder_divisor(feature_level))
     }
+}
+
+/// The further memory of a key with this type.
+pub(crate) const fn type_bytes(value_type: ValueType) -> u64 {
+    if value_type.is_none() { 0 } else { 80 }
 }
 
 /// The peak memory that it takes to record the deletion of a key: a record, a tombstone and an entry of the index.

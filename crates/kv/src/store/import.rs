@@ -16,6 +16,7 @@ use crate::line::change::HistoryLine;
 use crate::map::key::Key;
 use crate::map::ordered_map::OrderedMap;
 use crate::map::stored_value::StoredValue;
+use crate::store::capacity::type_bytes;
 
 /// A state that no log has produced. Its maker must have checked it against the invariants of [`Store`].
 #[derive(Debug, Default)]
@@ -117,13 +118,20 @@ impl Store {
             store.leases.move_key(key, LeaseId::NONE, stored.lease());
             store.totals.add(Totals::of_pair(key, stored));
             store.pair_bytes += (key.len() + stored.value().len()) as u64;
+            store.type_bytes += type_bytes(stored.value_type());
         }
         store.map = pairs.0;
         while let Some(&(next, ..)) = redo.last() {
             let before = store.data_size();
             while let Some((_, key, after)) = redo.pop_if(|(revision, ..)| *revision == next) {
                 match after {
-                    Some(after) => store.set(&key, Some(after.value), Attachment::To(after.lease), next),
+                    Some(after) => store.set(
+                        &key,
+                        Some(after.value),
+                        Attachment::To(after.lease),
+                        Some(after.value_type),
+                        next,
+                    ),
                     None => store.delete(&key, next, None),
                 };
             }

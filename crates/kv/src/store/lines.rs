@@ -18,7 +18,7 @@
 //!   it is 0, then leases, request records, the history
 //!   (`line/change.rs`) and keys, each strictly ascending. The `forgotten` line holds the tombstone compaction
 //!   revision, unless that is 0. `forgotten_requests` holds the revision up to which request records have expired. A
-//!   key's `lease` and a lease's `owner` are omitted if there is none.
+//!   key's `lease` and `type`, and a lease's `owner`, are omitted if there is none.
 //! - The lines depend only on the state, so they are identical on every node. The
 //!   parser accepts only this canonical encoding; see `line/parse.rs`.
 //! - A line's first field is its type. An unknown type is an error: it holds state of a newer version, and a node
@@ -51,7 +51,7 @@ use crate::map::key::Key;
 use crate::map::ordered_map::{OrderedMap, Usage};
 use crate::map::stored_value::StoredValue;
 use crate::requests::MAX_REQUESTS;
-use crate::store::capacity::StateMemory;
+use crate::store::capacity::{StateMemory, type_bytes};
 use crate::store::state_hash::pair_hash;
 use crate::tombstones::TOMBSTONE_BYTES;
 
@@ -276,6 +276,8 @@ pub struct BlockCheck {
     totals: Totals,
     /// The number and size of the keys and values.
     usage: Usage,
+    /// The memory of their types.
+    type_bytes: u64,
 }
 
 impl BlockCheck {
@@ -317,6 +319,7 @@ impl BlockCheck {
             }
             block.totals.add(Totals { hash_sum: pair_hash(&key, &stored), size_bytes: length as u64 });
             block.usage = block.usage + Usage::for_pair(&key, stored.value().len());
+            block.type_bytes += type_bytes(stored.value_type());
             take((key, stored));
         }
         Ok(block)
@@ -365,6 +368,7 @@ impl StoreCheck {
         self.last = next.last.or(self.last.take());
         self.newest = self.newest.max(next.newest);
         self.store.totals.add(next.totals);
+        self.store.type_bytes += next.type_bytes;
         self.usage = self.usage + next.usage;
         next.others.into_iter().try_for_each(|line| self.add_line(line))?;
         if next.usage.keys > 0 {

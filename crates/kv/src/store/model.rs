@@ -7,7 +7,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lograft_types::{LeaseId, LogIndex, Revision};
+use lograft_types::{LeaseId, LogIndex, Revision, ValueType};
 use twox_hash::XxHash3_128;
 
 use super::Store;
@@ -199,7 +199,7 @@ impl Model {
                 Effect::ConditionFailed { found: found(key) }
             }
             Command::Set { key, value, .. } => {
-                Effect::Set { prev: self.set(user, key, Some(value), Attachment::None).map(Into::into) }
+                Effect::Set { prev: self.set(user, key, Some(value), Attachment::None, None).map(Into::into) }
             }
             Command::Delete { key, .. } => Effect::Deleted { prev: self.delete(key) },
             Command::Txn(txn) => match before.refusal(user, txn).or_else(|| before.unreadable(store, txn)) {
@@ -476,8 +476,8 @@ impl Model {
         let succeeded = txn.compare.iter().all(|compare| before.holds(compare));
         let operations = if succeeded { &txn.success } else { &txn.failure };
         let effects = operations.iter().map(|operation| match operation {
-            Op::Set { key, value, lease, prev_kv } => {
-                let prev = self.set(user, key, value.as_ref(), *lease).filter(|_| *prev_kv);
+            Op::Set { key, value, lease, value_type, prev_kv } => {
+                let prev = self.set(user, key, value.as_ref(), *lease, *value_type).filter(|_| *prev_kv);
                 OpEffect::Set { prev: prev.map(|prev| prev.with_key(key)) }
             }
             Op::Delete { key, prev_kv } => {
@@ -505,6 +505,7 @@ impl Model {
         key: &Bytes,
         value: Option<&Bytes>,
         lease: Attachment,
+        value_type: Option<ValueType>,
     ) -> Option<VersionedValue> {
         let prev = self.map.get(key).cloned();
         let now = Revision::new(2 + self.changes);
@@ -518,6 +519,12 @@ impl Model {
                 Attachment::Kept => prev.as_ref().map_or(LeaseId::NONE, |prev| prev.lease),
                 Attachment::To(lease) => lease,
                 Attachment::Ttl { ttl_ms } => self.start_ttl(user, key, ttl_ms),
+            },
+            value_type: match (value_type, &prev) {
+                (Some(stated), _) => stated,
+                (None, None) => ValueType::NONE,
+                (None, Some(prev)) if value.is_none() => prev.value_type,
+                (None, Some(prev)) => prev.value_type.inherited(),
             },
         };
         self.map.insert(key.clone(), stored);

@@ -71,11 +71,12 @@ impl KeyDiff {
         [&self.before, &self.after].into_iter().flatten().any(|version| version.retained().is_none())
     }
 
-    /// Whether the two states are known to have the same value and lease, or are both absent.
+    /// Whether the two states are known to have the same value, lease and type, or are both absent.
     pub fn is_unchanged(&self) -> bool {
         match (&self.before, &self.after) {
             (Some(Version::Retained(before)), Some(Version::Retained(after))) => {
                 (before.value(), before.lease()) == (after.value(), after.lease())
+                    && before.value_type().is_like(after.value_type())
             }
             (before, after) => before == after,
         }

@@ -8,8 +8,8 @@ use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use lograft_types::LeaseId;
 use lograft_types::level::Feature;
+use lograft_types::{LeaseId, ValueType};
 
 use super::Store;
 use super::ttl::Turnover;
@@ -21,7 +21,7 @@ use crate::command::txn::{Op, Txn};
 use crate::leases::Leases;
 use crate::leases::types::Attachment;
 use crate::map::ordered_map::Usage;
-use crate::store::capacity::MAX_SMALL_GROWTH_BYTES;
+use crate::store::capacity::{MAX_SMALL_GROWTH_BYTES, type_bytes};
 
 /// What a command would set and remove.
 #[derive(Debug, Default)]
@@ -38,6 +38,8 @@ pub(super) struct Growth<'c> {
     ended_leases: BTreeMap<u64, u64>,
     /// The memory for attaching keys that have no lease yet.
     attached_bytes: u64,
+    /// The types that it states.
+    types: BTreeMap<&'c Bytes, ValueType>,
 }
 
 /// Prefix sums of a [`Growth`] in key order. They are computed once, and give its part in any range by binary search.
@@ -200,7 +202,10 @@ impl<'c> Growth<'c> {
             decisions.next().expect("every executed transaction should have a precomputed comparison result");
         for operation in if succeeds { &txn.success } else { &txn.failure } {
             match operation {
-                Op::Set { key, value, lease, .. } => {
+                Op::Set { key, value, lease, value_type, .. } => {
+                    if let Some(value_type) = value_type {
+                        self.types.insert(key, *value_type);
+                    }
                     if matches!(lease, Attachment::To(_) | Attachment::Ttl { .. })
                         && store.get(key).is_none_or(|stored| stored.lease() == LeaseId::NONE)
                     {
@@ -237,6 +242,20 @@ impl<'c> Growth<'c> {
         self.adds_leases()
             || self.attached_bytes > 0
             || self.keys.iter().any(|(key, value_bytes)| value_bytes.is_some() && store.get(key).is_none())
+    }
+
+    /// Returns the memory of the written keys' types before and after the command.
+    fn type_bytes(&self, store: &Store) -> (u64, u64) {
+        let mut before_bytes = 0;
+        let mut after_bytes = 0;
+        for (key, value_bytes) in &self.keys {
+            let old = store.get(key).map_or(ValueType::NONE, |stored| stored.value_type());
+            before_bytes += type_bytes(old);
+            if value_bytes.is_some() {
+                after_bytes += type_bytes(self.types.get(key).copied().unwrap_or(old));
+            }
+        }
+        (before_bytes, after_bytes)
     }
 
     /// The number of written keys and deleted ranges.
@@ -293,13 +312,15 @@ impl Store {
         let (added, removed) = growth.within(&[KeyRange::default()], self, &mut 0);
         // The estimate is not additive, so only totals can be compared.
         let before = self.total_usage();
-        let after_bytes = (before + added - removed).memory_bytes() + growth.attached_bytes;
-        if !growth.adds_leases() && after_bytes <= before.memory_bytes() {
+        let (old_type_bytes, new_type_bytes) = growth.type_bytes(self);
+        let after_bytes = (before + added - removed).memory_bytes() + growth.attached_bytes + new_type_bytes;
+        if !growth.adds_leases() && after_bytes <= before.memory_bytes() + old_type_bytes {
             return None;
         }
 
-        let is_small =
-            added.bytes <= removed.bytes + MAX_SMALL_GROWTH_BYTES && !growth.creates_anything(self);
+        let is_small = added.bytes + new_type_bytes
+            <= removed.bytes + old_type_bytes + MAX_SMALL_GROWTH_BYTES
+            && !growth.creates_anything(self);
         if is_small && self.is_enabled(Feature::GrowthReserve) {
             // The reserve begins where the data is at its first use, which may be far beyond the limit.
             let data_bytes = self.memory().data_bytes;

@@ -4,7 +4,8 @@
 //!
 //! - A pair's hash is XXH3-128 of 56 bytes: XXH3-128 of the key, XXH3-128 of the value (each 16 bytes),
 //!   create_revision, mod_revision and version (each 8 bytes), all little-endian. If the key is attached to a lease,
-//!   the lease's id follows (8 bytes).
+//!   the lease's id follows (8 bytes). If it has a type, its hash is XXH3-128 of the hash without it (16 bytes) and the
+//!   type's bits (8 bytes).
 //! - A tombstone's hash is XXH3-128 of 24 bytes: XXH3-128 of the key, and the revision. The compaction revision's hash
 //!   is XXH3-128 of its 8 bytes. It is omitted while it is 0.
 //! - A lease's hash is XXH3-128 of 32 bytes: its id, the entry that granted it, its time to live, and what was left of
@@ -12,9 +13,9 @@
 //!   hash without it (16 bytes) and that time (8 bytes). The lease clock's hash is XXH3-128 of its line.
 //! - A history record's hash is XXH3-128 of 104 bytes: XXH3-128 of the key and of the user, then the revision, the
 //!   position in the revision, the time, 1 for a deletion, and of the replaced state its mod_revision (or
-//!   `absent_since`), size, create_revision, version and lease. Fields that the record's line lacks are 0. A retained
-//!   value adds XXH3-128 of its pair's hash and the record's revision. The hash of the history's settings is XXH3-128
-//!   of their numbers.
+//!   `absent_since`), size, type (4 bytes each), create_revision, version and lease. Fields that the record's line lacks
+//!   are 0. A retained value adds XXH3-128 of its pair's hash and the record's revision. The hash of the history's
+//!   settings is XXH3-128 of their numbers.
 //! - The sum of these hashes, modulo 2^128, represents the set of pairs, records, tombstones and leases: each is added
 //!   on insertion and subtracted on removal, in any order.
 //! - The state's hash is XXH3-128 of the sum (16 bytes) and the store's revision (8 bytes). So even a key that was
@@ -27,7 +28,7 @@
 //! Caveats: the hash detects accidents, not attacks. Someone who chooses keys and values can construct two maps with
 //! the same hash; that defeats only the comparison.
 
-use lograft_types::{LeaseId, Revision};
+use lograft_types::{LeaseId, Revision, ValueType};
 use twox_hash::XxHash3_128;
 
 use crate::leases::types::Lease;
@@ -35,6 +36,14 @@ use crate::map::stored_value::StoredValue;
 
 /// The hash of one pair.
 pub(crate) fn pair_hash(key: &[u8], stored: &StoredValue) -> u128 {
+    let hash = untyped_pair_hash(key, stored);
+    match stored.value_type() {
+        ValueType::NONE => hash,
+        value_type => with_number(hash, value_type.bits().into()),
+    }
+}
+
+fn untyped_pair_hash(key: &[u8], stored: &StoredValue) -> u128 {
     let mut bytes = [0; 64];
     bytes[..16].copy_from_slice(&XxHash3_128::oneshot(key).to_le_bytes());
     bytes[16..32].copy_from_slice(&stored.value_hash().to_le_bytes());

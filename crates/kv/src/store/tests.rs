@@ -41,7 +41,7 @@ fn versioned(value: &str, create: u64, modified: u64, version: u64) -> Versioned
         create_revision: Revision::new(create),
         mod_revision: Revision::new(modified),
         version,
-        lease: LeaseId::NONE,
+        ..VersionedValue::default()
     }
 }
 

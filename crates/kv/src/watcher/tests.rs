@@ -333,6 +333,7 @@ fn a_bulk_import_does_not_evict_the_history_of_other_ranges() {
             key: format!("import/{part:010}/{number:010}").into(),
             value: Some("value".into()),
             lease: Attachment::None,
+            value_type: None,
             prev_kv: false,
         };
         let success = (0..128).map(set).collect();

@@ -310,7 +310,13 @@ mod tests {
 
     fn set(key: &'static str) -> Op {
         let value = Some(Bytes::from_static(b"secret"));
-        Op::Set { key: Bytes::from_static(key.as_bytes()), value, lease: Default::default(), prev_kv: false }
+        Op::Set {
+            key: Bytes::from_static(key.as_bytes()),
+            value,
+            lease: Default::default(),
+            value_type: None,
+            prev_kv: false,
+        }
     }
 
     #[test]

@@ -139,7 +139,13 @@ impl Service {
         value: Bytes,
     ) -> Result<Reply<bool>, Error> {
         let key = lograft_types::lock_key::candidate(name, lease).into();
-        let set = Op::Set { key, value: Some(value), lease: Attachment::To(lease), prev_kv: false };
+        let set = Op::Set {
+            key,
+            value: Some(value),
+            lease: Attachment::To(lease),
+            value_type: None,
+            prev_kv: false,
+        };
         let others = Op::List(first_key(queue(name.as_bytes())));
         let txn = Txn { success: vec![others, set], ..Txn::default() };
         let Reply { header, value } = self.txn(context, txn, None, Consistency::Linearizable).await?;
@@ -201,8 +207,13 @@ impl Service {
             self.0.authorizer.authorize(context, Permission::Read(queue), Freshness::ConfirmDenial);
         may_wait.await.map_err(Error::not_applied)?;
         let key = Bytes::from([&queue.start, lock_key::etcd_suffix(lease).as_bytes()].concat());
-        let set =
-            Op::Set { key: key.clone(), value: Some(value), lease: Attachment::To(lease), prev_kv: false };
+        let set = Op::Set {
+            key: key.clone(),
+            value: Some(value),
+            lease: Attachment::To(lease),
+            value_type: None,
+            prev_kv: false,
+        };
         let txn = Txn { success: vec![set, Op::List(first_key(KeyRange::only(&key)))], ..Txn::default() };
         let request_id = RequestId { id: format!("{:032x}", rand::random::<u128>()), issued: None };
         let joined =

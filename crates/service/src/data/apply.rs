@@ -5,7 +5,7 @@ use lograft_kv::{
     Annotation, Attachment, Command, Compare, CompareTarget, Effect, Op, Operand, Ordering, RequestId,
     Schema, Txn,
 };
-use lograft_types::{MAX_APPLIED_KEYS, Reason, Revision};
+use lograft_types::{MAX_APPLIED_KEYS, Reason, Revision, ValueType};
 
 use super::keys::{txn_effect, with_request_id};
 use crate::{Error, Reply, RequestContext, Service, schema, validate};
@@ -34,6 +34,8 @@ pub struct KeyChange {
     pub key: Bytes,
     /// The new value; `None` deletes the key.
     pub value: Option<Bytes>,
+    /// The type of the new value; `None` for a plain write, which inherits the key's.
+    pub value_type: Option<ValueType>,
     /// The TTL of the new value.
     pub ttl_ms: Option<u64>,
     /// The mod_revision that the key must have; 0 if it must not exist.
@@ -61,7 +63,7 @@ impl Service {
         // The memory of one operation also covers its condition, because neither has a result.
         let operations = compare.len() + changes.len();
         let mut success = Vec::new();
-        for KeyChange { key, value, ttl_ms, if_mod_revision } in changes {
+        for KeyChange { key, value, value_type, ttl_ms, if_mod_revision } in changes {
             compare.extend(if_mod_revision.map(|revision| Compare {
                 keys: CompareTarget::Key(key.clone()),
                 result: Ordering::Equal,
@@ -69,7 +71,7 @@ impl Service {
             }));
             let lease = ttl_ms.map_or(Attachment::None, |ttl_ms| Attachment::Ttl { ttl_ms });
             success.push(match value {
-                Some(_) => Op::Set { key, value, lease, prev_kv: false },
+                Some(_) => Op::Set { key, value, lease, value_type, prev_kv: false },
                 None => Op::Delete { key, prev_kv: false },
             });
         }

@@ -120,8 +120,10 @@ impl Service {
         options: WriteOptions,
     ) -> Result<Reply<Option<KeyValue>>, Error> {
         let expected = options.if_mod_revision;
-        let command =
-            self.single_key_command(Op::Set { key, value, lease, prev_kv: options.prev_kv }, options)?;
+        let command = self.single_key_command(
+            Op::Set { key, value, lease, value_type: None, prev_kv: options.prev_kv },
+            options,
+        )?;
         let Reply { header, value } = self.write(context, command).await?;
         match single_key_effect(value, expected)? {
             OpEffect::Set { prev } => Ok(Reply { header, value: prev }),

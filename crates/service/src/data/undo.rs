@@ -19,7 +19,7 @@ use lograft_kv::{
 use lograft_node::config::limits::MIB;
 use lograft_node::{Consistency, Header};
 use lograft_types::lock_key::lock_name;
-use lograft_types::{LeaseId, MAX_APPLIED_KEYS, Reason, Revision};
+use lograft_types::{LeaseId, MAX_APPLIED_KEYS, Reason, Revision, ValueType};
 use tokio::time::sleep;
 
 use crate::access::authorizer::Permission;
@@ -96,7 +96,7 @@ pub struct UndoKey {
 pub enum UndoAction {
     /// The key was deleted, and is created again.
     Create,
-    /// The key gets its earlier value and lease.
+    /// The key gets its earlier value, lease and type.
     Restore,
     /// The key did not exist, and is deleted.
     Delete,
@@ -130,6 +130,8 @@ struct Step {
     value: Option<StoredValue>,
     /// The lease to restore it with.
     lease: Attachment,
+    /// The type to restore it with; `None` if a plain write gives it that, as it always does below level 7.
+    value_type: Option<ValueType>,
     /// The key's mod_revision in the view; 0 if it does not exist there.
     expected: Revision,
 }
@@ -204,8 +206,10 @@ impl Plan {
             (None, Some(_), None) => UndoAction::Create,
             (None, Some(_), Some(_)) => UndoAction::Restore,
         };
-        let KeyDiff { key, before, .. } = remaining;
+        let KeyDiff { key, before, after } = remaining;
         let metadata = before.as_ref().map(Version::metadata);
+        let inherited = after.map_or(ValueType::NONE, |now| now.metadata().value_type.inherited());
+        let value_type = metadata.map(|earlier| earlier.value_type).filter(|earlier| *earlier != inherited);
         let lease = match metadata.map_or(LeaseId::NONE, |earlier| earlier.lease) {
             LeaseId::NONE => Attachment::None,
             // Keeping a key's own TTL needs no permission for its lease, which may be another user's.
@@ -216,7 +220,7 @@ impl Plan {
             before.filter(|_| action.is_write()).map(|before| before.retained().cloned().ok_or(Compacted));
         let size_bytes = metadata.map_or(0, |earlier| earlier.size_bytes.into());
         let report = UndoKey { key: Bytes::copy_from_slice(&key), action, size_bytes };
-        Ok(Some(Step { report, value: value.transpose()?, lease, expected }))
+        Ok(Some(Step { report, value: value.transpose()?, lease, value_type, expected }))
     }
 
     /// Returns the action for a key that a lease keeps from returning to its earlier state; `None` if none does.
@@ -338,7 +342,13 @@ impl Step {
         let compare =
             vec![Compare { keys: CompareTarget::Key(key.clone()), result: Ordering::Equal, operand }];
         let write = match self.value.as_ref().map(|old| old.to_versioned().value) {
-            Some(value) => Op::Set { key, value: Some(value), lease: self.lease, prev_kv: false },
+            Some(value) => Op::Set {
+                key,
+                value: Some(value),
+                lease: self.lease,
+                value_type: self.value_type,
+                prev_kv: false,
+            },
             None => Op::Delete { key, prev_kv: false },
         };
         Op::Txn(Txn { compare, success: vec![write], ..Txn::default() })

@@ -223,6 +223,7 @@ fn version(entry: &Entry) -> v1::KeyVersion {
         mod_revision: entry.revision(),
         version: entry.version(),
         lease: entry.lease().unwrap_or(0),
+        r#type: entry.value_type().to_field(),
         ..version_of(entry.value())
     }
 }

@@ -9,7 +9,7 @@ use std::io;
 use std::mem::take;
 
 use bytes::Bytes;
-use lograft_types::{LeaseId, Revision, is_default};
+use lograft_types::{LeaseId, Revision, ValueType, is_default};
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::ser::Formatter;
 
@@ -53,6 +53,8 @@ pub(super) struct Fields<'a> {
     value_bytes: Option<usize>,
     #[serde(default, skip_serializing_if = "is_default")]
     keep_value: bool,
+    #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
+    value_type: Option<ValueType>,
     #[serde(skip_serializing_if = "Option::is_none")]
     if_mod_revision: Option<Revision>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -244,7 +246,7 @@ impl<'a> Fields<'a> {
     fn for_op(operation: &'a Op, raw: &mut RawValues<'a>) -> Self {
         let mut fields = Self::default();
         match operation {
-            Op::Set { key, value, lease, prev_kv } => {
+            Op::Set { key, value, lease, value_type, prev_kv } => {
                 fields.set_key(Name::Set, key);
                 match value {
                     Some(value) => fields.set_value(value, raw),
@@ -256,6 +258,7 @@ impl<'a> Fields<'a> {
                     Attachment::Kept => fields.keep_lease = true,
                     Attachment::To(lease) => fields.lease = Some(lease),
                 }
+                fields.value_type = *value_type;
                 fields.prev_kv = *prev_kv;
             }
             Op::Delete { key, prev_kv } => {
@@ -344,7 +347,8 @@ impl<'a> Fields<'a> {
                     value => Some(required("value", value)?),
                 };
                 let lease = self.take_attachment();
-                Op::Set { key: self.take_key()?, value, lease, prev_kv: take(&mut self.prev_kv) }
+                let value_type = self.value_type.take();
+                Op::Set { key: self.take_key()?, value, lease, value_type, prev_kv: take(&mut self.prev_kv) }
             }
             Name::Delete => Op::Delete { key: self.take_key()?, prev_kv: take(&mut self.prev_kv) },
             Name::DeleteRange => {

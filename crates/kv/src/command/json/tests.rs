@@ -171,7 +171,13 @@ fn a_retry_may_have_another_result_limit_or_none() {
     let mut send = |large_result_bytes| {
         let id = RequestId { id: "r".to_owned(), issued: Some(Revision::new(1)) };
         let lease = crate::Attachment::None;
-        let success = vec![crate::Op::Set { key: "k".into(), value: Some("v".into()), lease, prev_kv: true }];
+        let success = vec![crate::Op::Set {
+            key: "k".into(),
+            value: Some("v".into()),
+            lease,
+            value_type: None,
+            prev_kv: true,
+        }];
         let txn = Command::Txn(Txn { success, large_result_bytes, ..Txn::default() });
         store.apply_command(store.applied().next(), &Command::Idempotent(id, Box::new(txn)))
     };

@@ -84,8 +84,14 @@ fn a_sorted_page_copies_no_value() {
     let one = Revision::new(1);
     let value = Bytes::from_static(b"value");
     let lease = lograft_types::LeaseId::NONE;
-    let versioned =
-        crate::VersionedValue { value, create_revision: one, mod_revision: one, version: 1, lease };
+    let versioned = crate::VersionedValue {
+        value,
+        create_revision: one,
+        mod_revision: one,
+        version: 1,
+        lease,
+        ..Default::default()
+    };
     let stored = StoredValue::from(versioned.clone());
     let selection = Selection { sort: Sort::Version, ..Selection::all(KeyRange::default()) };
     let page = selection.select([(&b"key"[..], &stored)].into_iter());

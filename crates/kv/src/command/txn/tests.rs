@@ -12,11 +12,23 @@ fn bytes(text: &str) -> Bytes {
 }
 
 fn set(key: &str, value: &str) -> Op {
-    Op::Set { key: bytes(key), value: Some(bytes(value)), lease: Attachment::None, prev_kv: false }
+    Op::Set {
+        key: bytes(key),
+        value: Some(bytes(value)),
+        lease: Attachment::None,
+        value_type: None,
+        prev_kv: false,
+    }
 }
 
 fn set_returning_prev(key: &str, value: &str) -> Op {
-    Op::Set { key: bytes(key), value: Some(bytes(value)), lease: Attachment::None, prev_kv: true }
+    Op::Set {
+        key: bytes(key),
+        value: Some(bytes(value)),
+        lease: Attachment::None,
+        value_type: None,
+        prev_kv: true,
+    }
 }
 
 fn get(key: &str) -> Op {
@@ -59,7 +71,7 @@ fn all_changes_have_one_revision_and_later_operations_see_earlier_ones() {
     let stored = |value: &str, modified, version| {
         let create_revision = Revision::new(2);
         let mod_revision = Revision::new(modified);
-        VersionedValue { value: bytes(value), create_revision, mod_revision, version, lease: LeaseId::NONE }
+        VersionedValue { value: bytes(value), create_revision, mod_revision, version, ..Default::default() }
             .with_key(&bytes("a"))
     };
     let effects = vec![

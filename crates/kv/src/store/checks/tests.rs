@@ -64,8 +64,13 @@ fn a_check_holds_until_a_key_the_schema_or_the_branch_changes() {
         result: Ordering::Equal,
         operand: Operand::Version(0),
     };
-    let write =
-        Op::Set { key: "app/a".into(), value: Some(Bytes::new()), lease: Attachment::None, prev_kv: false };
+    let write = Op::Set {
+        key: "app/a".into(),
+        value: Some(Bytes::new()),
+        lease: Attachment::None,
+        value_type: None,
+        prev_kv: false,
+    };
     let txn = Command::Txn(Txn { compare: vec![compare], failure: vec![write], ..Txn::default() });
     for (between, holds) in [
         (set("elsewhere", "1"), true),

@@ -120,6 +120,7 @@ fn only_small_overwrites_draw_on_the_growth_reserve() {
             key: bytes(key),
             value: value.clone(),
             lease: Attachment::None,
+            value_type: None,
             prev_kv: false,
         });
         Command::Txn(Txn { success: puts.into(), ..Txn::default() })
@@ -171,7 +172,13 @@ fn no_transaction_adds_keys_or_attachments_to_full_data() {
     let lease = LeaseId::new(1);
     apply(&mut store, &Command::Grant { lease, ttl_ms: 1000, label: None });
     fill(&mut store, &"v".repeat(13_000));
-    let put = |key: String, value, lease| Op::Set { key: key.into(), value, lease, prev_kv: false };
+    let put = |key: String, value, lease| Op::Set {
+        key: key.into(),
+        value,
+        lease,
+        value_type: None,
+        prev_kv: false,
+    };
 
     let attach = vec![put("k/0".to_owned(), None, Attachment::To(lease))];
     let mut swap: Vec<_> =
@@ -241,8 +248,13 @@ fn the_operators_limit_holds_within_a_quota() {
 #[test]
 fn a_full_store_replaces_a_ttl_but_adds_none() {
     let with_ttl = |key| {
-        let set =
-            Op::Set { key: bytes(key), value: None, lease: Attachment::Ttl { ttl_ms: 1000 }, prev_kv: false };
+        let set = Op::Set {
+            key: bytes(key),
+            value: None,
+            lease: Attachment::Ttl { ttl_ms: 1000 },
+            value_type: None,
+            prev_kv: false,
+        };
         Command::Txn(Txn { success: vec![set], ..Txn::default() })
     };
     let mut store = small_store();

@@ -39,6 +39,7 @@ fn set_all(store: &mut Store, keys: impl Iterator<Item = String>, value: &str, t
         key: key.into(),
         value: Some(bytes(value)),
         lease: Attachment::None,
+        value_type: None,
         prev_kv: false,
     };
     for ops in keys.map(set).collect::<Vec<_>>().chunks(txn_keys) {
@@ -78,7 +79,8 @@ fn churn(store: &mut Store, key: &str, count: usize) {
     if store.get(key.as_bytes()).is_none() {
         store.run(&set(key, &"x".repeat(MIB)));
     }
-    let touch = Op::Set { key: bytes(key), value: None, lease: Attachment::None, prev_kv: false };
+    let touch =
+        Op::Set { key: bytes(key), value: None, lease: Attachment::None, value_type: None, prev_kv: false };
     let touch = Command::Txn(Txn { success: vec![touch], ..Txn::default() });
     (0..count).for_each(|_| drop(store.apply_command(store.applied().next(), &touch)));
 }
@@ -371,6 +373,7 @@ fn overwrite_all(store: &mut Store, is_brief: bool) {
         key: format!("app/{number}").into(),
         value: Some(bytes("new")),
         lease: Attachment::None,
+        value_type: None,
         prev_kv: false,
     };
     let txn = Command::Txn(Txn { success: (0..40).map(set).collect(), ..Txn::default() });
@@ -423,7 +426,8 @@ fn a_protected_deletion_gives_way_to_a_lower_limit() {
 #[test]
 fn a_deletion_is_protected_whatever_else_its_revision_does() {
     fn with_set(store: &mut Store, key: &str, lease: Attachment) {
-        let set = Op::Set { key: bytes(key), value: Some(bytes("v")), lease, prev_kv: false };
+        let set =
+            Op::Set { key: bytes(key), value: Some(bytes("v")), lease, value_type: None, prev_kv: false };
         let delete = Op::DeleteRange { range: KeyRange::prefix(&bytes("app/")), prev_kv: false };
         let txns = if key == "other" { vec![vec![set, delete]] } else { vec![vec![set], vec![delete]] };
         for success in txns {

@@ -124,6 +124,7 @@ fn the_changes_of_a_revision_keep_the_order_of_their_operations() {
         key: bytes(key),
         value: Some(bytes(value)),
         lease: Attachment::None,
+        value_type: None,
         prev_kv: false,
     };
     let success = vec![

@@ -12,7 +12,7 @@ fn apply(store: &mut Store, command: &Command) -> Effect {
 }
 
 fn put(key: &str, lease: Attachment) -> Op {
-    Op::Set { key: bytes(key), value: Some(bytes("v")), lease, prev_kv: false }
+    Op::Set { key: bytes(key), value: Some(bytes("v")), lease, value_type: None, prev_kv: false }
 }
 
 fn remove(prefix: &str) -> Op {

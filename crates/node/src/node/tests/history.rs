@@ -59,8 +59,13 @@ fn the_keys_of_an_expired_lease_are_deleted_at_the_time_of_the_expiry() {
     let lease = LeaseId::new(7);
     bench.ticks(1);
     write(&mut bench, ClientRequest::Write(Command::Grant { lease, ttl_ms: 2000, label: None }));
-    let attach =
-        Op::Set { key: "k".into(), value: Some("v".into()), lease: Attachment::To(lease), prev_kv: false };
+    let attach = Op::Set {
+        key: "k".into(),
+        value: Some("v".into()),
+        lease: Attachment::To(lease),
+        value_type: None,
+        prev_kv: false,
+    };
     write(&mut bench, ClientRequest::Write(Command::Txn(Txn { success: vec![attach], ..Txn::default() })));
     let mut now_ms = 0;
     while !bench.node.store().is_empty() {
@@ -104,7 +109,8 @@ fn with_large_history(count: usize) -> Bench {
     bench.report_credit(8 << 20, false);
     bench.node.set_wall_clock(1000);
     write(&mut bench, set("k", &"x".repeat(1 << 20)));
-    let touch = Op::Set { key: "k".into(), value: None, lease: Attachment::None, prev_kv: false };
+    let touch =
+        Op::Set { key: "k".into(), value: None, lease: Attachment::None, value_type: None, prev_kv: false };
     for _ in 0..count {
         write(
             &mut bench,

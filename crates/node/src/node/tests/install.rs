@@ -537,8 +537,13 @@ fn store_with_every_line_kind() -> Store {
     let bytes = Bytes::from_static;
     let set = |key| Command::Set { key: bytes(key), value: bytes(b"v"), if_mod_revision: None };
     let delete = |key| Command::Delete { key: bytes(key), if_mod_revision: None };
-    let attached =
-        Op::Set { key: bytes(b"held"), value: None, lease: Attachment::To(LeaseId::new(7)), prev_kv: false };
+    let attached = Op::Set {
+        key: bytes(b"held"),
+        value: None,
+        lease: Attachment::To(LeaseId::new(7)),
+        value_type: None,
+        prev_kv: false,
+    };
     let request_id = |id: &str| RequestId { id: id.to_owned(), issued: None };
     let commands = [
         Command::Access(AccessChange::SetRole { name: "reader".to_owned(), role: Role::default() }),

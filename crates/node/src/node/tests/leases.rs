@@ -77,6 +77,7 @@ fn a_lease_expires_after_its_ttl_and_its_keys_are_deleted() {
         key: Bytes::from_static(b"k"),
         value: Some(Bytes::new()),
         lease: Attachment::To(LEASE),
+        value_type: None,
         prev_kv: false,
     };
     bench.ask(ClientRequest::Write(Command::Txn(Txn { success: vec![attached], ..Txn::default() })));

@@ -100,7 +100,13 @@ fn a_range_that_grows_while_its_writes_wait_is_charged_as_it_is() {
     let txn = |success| ClientRequest::Write(Command::Txn(Txn { success, ..Txn::default() }));
     let put = |number| {
         let key = Bytes::from(format!("range/{number}"));
-        Op::Set { key, value: Some(Bytes::new()), lease: Default::default(), prev_kv: false }
+        Op::Set {
+            key,
+            value: Some(Bytes::new()),
+            lease: Default::default(),
+            value_type: None,
+            prev_kv: false,
+        }
     };
     let fill = send(&mut bench, HEAVY, txn((0..4500).map(put).collect()));
     for _ in 0..5 {

@@ -229,6 +229,7 @@ mod tests {
             mod_revision: revision,
             version: u64::MAX,
             lease: LeaseId::new(1 << 60),
+            value_type: format!("boolean?:{}", "l".repeat(18)).parse().unwrap(),
         };
         let gone = OpEffect::RangeDeleted { deleted: 0, prev: vec![stored.with_key(&key); MAX_TOUCHED_KEYS] };
         let effect = Effect::Txn(TxnEffect { succeeded: true, effects: vec![gone] });

@@ -3,7 +3,7 @@
 use super::*;
 
 fn set_with(lease: Attachment) -> ClientRequest {
-    let set = Op::Set { key: "k".into(), value: Some(Bytes::new()), lease, prev_kv: false };
+    let set = Op::Set { key: "k".into(), value: Some(Bytes::new()), lease, value_type: None, prev_kv: false };
     ClientRequest::Write(Command::Txn(Txn { success: vec![set], ..Txn::default() }))
 }
 
@@ -41,7 +41,13 @@ fn a_key_has_the_timer_of_its_last_ttl_and_no_other() {
 fn fill(bench: &mut Bench, count: usize, ttl_ms: u64) {
     let put = |number| {
         let key = Bytes::from(format!("{ttl_ms}/{number}"));
-        Op::Set { key, value: Some(Bytes::new()), lease: Attachment::Ttl { ttl_ms }, prev_kv: false }
+        Op::Set {
+            key,
+            value: Some(Bytes::new()),
+            lease: Attachment::Ttl { ttl_ms },
+            value_type: None,
+            prev_kv: false,
+        }
     };
     let token = bench.ask(ClientRequest::Write(Command::Txn(Txn {
         success: (0..count).map(put).collect(),
@@ -159,6 +165,7 @@ fn keys_expire_faster_than_busy_tenants_can_write_them() {
                 key: Bytes::from(format!("{number}")),
                 value: Some(Bytes::new()),
                 lease: Attachment::Ttl { ttl_ms: 60_000 },
+                value_type: None,
                 prev_kv: false,
             };
             let txn = Txn { success: keys.by_ref().take(10).map(put).collect(), ..Txn::default() };
@@ -181,6 +188,7 @@ fn granted_leases_with_many_keys_expire_within_the_window() {
             key: Bytes::from(format!("{lease}/{number}")),
             value: Some(Bytes::new()),
             lease: Attachment::To(lease),
+            value_type: None,
             prev_kv: false,
         };
         bench.ask(ClientRequest::Write(Command::Txn(Txn {
