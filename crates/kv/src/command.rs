@@ -187,10 +187,10 @@ impl Command {
     pub fn feature(&self) -> Option<Feature> {
         match self {
             Self::Idempotent(_, command) | Self::Authenticated(_, command) => command.feature(),
-            Self::Annotated(_, command) => command
+            Self::Annotated(annotation, command) => command
                 .feature()
                 .into_iter()
-                .chain([Feature::Annotations])
+                .chain([annotation.feature()])
                 .max_by_key(|feature| feature.level()),
             Self::Txn(txn) if txn.states_type() => Some(Feature::ValueTypes),
             Self::Txn(txn) if txn.has_ttl() => Some(Feature::KeyTtl),
@@ -295,8 +295,7 @@ impl Command {
             Self::Txn(txn) => txn.only_deletes(),
             Self::Authenticated(_, command) | Self::Idempotent(_, command) => command.only_deletes(),
             Self::Annotated(annotation, command) => {
-                annotation.schema.as_ref().is_none_or(|schema| schema.json.is_empty())
-                    && command.only_deletes()
+                annotation.schemas.iter().all(|schema| schema.json.is_empty()) && command.only_deletes()
             }
             // An operator must be able to slow down the client that has filled the store.
             Self::Access(AccessChange::SetRateLimit(_) | AccessChange::RemoveRateLimit(_)) => true,

@@ -25,6 +25,7 @@ use lograft_types::Revision;
 
 use crate::line::change::{ChangeLine, HistoryLine};
 use crate::map::ordered_map::OrderedMap;
+use crate::schemas::SchemaChange;
 use archive::Archive;
 use changeset::{Author, Before, Changeset, Record};
 use deque::Deque;
@@ -319,7 +320,9 @@ impl History {
         self.present = revision;
         self.count(revision, &changeset);
         self.charge(revision, &changeset);
-        if changeset.records().iter().any(|record| matches!(record.before, Before::Dropped(_))) {
+        if changeset.records().iter().any(|record| matches!(record.before, Before::Dropped(_)))
+            || changeset.schemas().iter().any(SchemaChange::is_dropped)
+        {
             self.last_dropped = revision;
         }
         self.log.push_back(changeset);

@@ -56,7 +56,7 @@ pub use map::ordered_map::Usage;
 pub use map::repack::{RepackCursor, RepackPause};
 pub use map::stored_value::{StoredValue, ValueHeader};
 pub use requests::{MAX_REQUESTS, MAX_REQUESTS_BYTES, RequestMark};
-pub use schemas::{MAX_SCHEMAS_BYTES, Schema, Schemas};
+pub use schemas::{MAX_SCHEMAS_BYTES, Schema, SchemaChange, Schemas};
 pub use store::Store;
 pub use store::apply::{ApplyError, DecodedEntry};
 pub use store::browse::{LockCandidate, TreeEntry};
@@ -65,7 +65,9 @@ pub use store::checks::Rehearsal;
 pub use store::cluster_state::{Publication, PublishedMember};
 pub use store::import::{Import, ImportedChange, ImportedPairs};
 pub use store::lines::{BlockCheck, StoreBlock, StoreCheck, StoreLines};
-pub use store::past::{ChangePosition, KeyDiff, MAX_MERGED_REVISIONS, PastChange, RangeCount, Replaced};
+pub use store::past::{
+    ChangePosition, KeyDiff, MAX_MERGED_REVISIONS, PastChange, PastSchemaChange, RangeCount, Replaced,
+};
 pub use store::rebuild::{Rebuild, RebuildError};
 pub use tombstones::{MAX_TOMBSTONES, MAX_TOMBSTONES_BYTES};
 pub use watcher::position::Position;

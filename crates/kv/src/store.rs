@@ -1,12 +1,12 @@
 //! The store: the map, and the history, tombstones, leases, request records and auth state that are replicated with it.
 //!
-//! This file defines the state. The child modules change it (`apply`, after `authorization`, `checks`, `plan` and
-//! `quota` have
-//! checked the command), read it (`reads`, `browse`, `past`, `work`), and convert it to and from snapshot lines
-//! (`lines`).
+//! This file defines the state. The child modules change it (`apply` and `annotated`, after `authorization`, `checks`,
+//! `plan` and `quota` have checked the command), read it (`reads`, `browse`, `past`, `work`), and convert it to and
+//! from snapshot lines (`lines`).
 //!
 //! Caveat: as long as a clone lives, everything that it shares with the original stays in memory.
 
+mod annotated;
 pub(crate) mod apply;
 mod authorization;
 pub(crate) mod browse;
@@ -180,13 +180,19 @@ impl Store {
         Usage { keys: self.len() as u64, bytes: self.pair_bytes }
     }
 
+    /// What the keys, values and schemas count towards the space quota, in bytes.
+    pub fn quota_bytes(&self) -> u64 {
+        (self.total_usage() + self.schema_usage(&KeyRange::default())).quota_bytes()
+    }
+
     /// The estimated memory of the state. It is the same on every node. O(1).
     pub fn memory(&self) -> StateMemory {
         StateMemory {
             data_bytes: self.total_usage().memory_bytes()
                 + self.type_bytes
                 + self.leases.memory_bytes()
-                + 4 * (self.auth.totals().size_bytes + self.schemas.totals().size_bytes),
+                + 4 * self.auth.totals().size_bytes
+                + self.schemas.memory_bytes(self.feature_level()),
             history_bytes: self.history.size_bytes(),
             records_bytes: self.requests.memory_bytes()
                 + self.tombstones.memory_bytes()

@@ -583,7 +583,7 @@ impl Node {
             snapshot_size_bytes: self.snapshots.newest().map_or(0, |file| file.size_bytes),
             snapshots: self.snapshots.files().to_vec(),
             state_bytes: self.store().size_bytes(),
-            used_bytes: self.store().total_usage().quota_bytes() + self.store().history_status().size_bytes,
+            used_bytes: self.store().quota_bytes() + self.store().history_status().size_bytes,
             memory: self.memory.status(self.store()),
             incidents: self.incidents.clone(),
             pending_requests: self.pending.len() as u64,

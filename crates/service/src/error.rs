@@ -309,6 +309,9 @@ impl From<&Refusal> for Error {
                 "schemas do not nest: the prefix and the overrides must lie outside each other, and outside those of \
                  every other schema; see `lograft schema list`",
             ),
+            Refusal::SchemasChanged => {
+                Self::new(Reason::ConditionFailed, "a schema has changed in the meantime: repeat the request")
+            }
             Refusal::SchemasFull => Self::new(
                 Reason::InvalidSchema,
                 format!(

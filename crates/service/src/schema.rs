@@ -62,8 +62,10 @@ impl Checks {
     /// Returns the first prefix for which a command probably needs a check.
     pub(crate) fn expected_prefix(&self, command: &Command) -> Option<String> {
         let known = lock(&self.known);
-        let schema =
-            command.schema().or_else(|| known.written_by(command).first().map(|schema| &***schema))?;
+        let schema = command
+            .schemas()
+            .first()
+            .or_else(|| known.written_by(command).first().map(|schema| &***schema))?;
         Some(schema.prefix.clone())
     }
 
@@ -145,7 +147,7 @@ impl Service {
         }
         let written = view.schemas(ForValidation(())).written_by(&command);
         let prefixes = written.iter().map(|schema| schema.prefix.as_bytes());
-        for prefix in prefixes.chain(command.schema().into_iter().flat_map(Schema::prefixes)) {
+        for prefix in prefixes.chain(command.schemas().iter().flat_map(Schema::prefixes)) {
             let range = KeyRange::prefix(&Bytes::copy_from_slice(prefix));
             self.0.authorizer.authorize_in(context, view.keys.enabled_access(), Permission::Read(&range))?;
         }

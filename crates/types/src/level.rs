@@ -112,6 +112,9 @@ pub enum Feature {
     BackupMarker,
     /// A key can have a [`ValueType`](crate::ValueType).
     ValueTypes,
+    /// A change of a schema takes a revision and is in the history, a write can change several, and they count towards
+    /// quotas and the data limit.
+    SchemasAsData,
 }
 
 impl Feature {
@@ -136,7 +139,8 @@ impl Feature {
             | Self::UndoForADay
             | Self::RestoreAgesKeys
             | Self::BackupMarker
-            | Self::ValueTypes => 7,
+            | Self::ValueTypes
+            | Self::SchemasAsData => 7,
         }
     }
 

@@ -340,6 +340,9 @@ pub const LARGEST_VALUE_BYTES: usize = 256 << 20;
 /// The most keys that one `Kv.Apply` changes, and that a prefix with a schema holds.
 pub const MAX_APPLIED_KEYS: usize = 10_000;
 
+/// The most schemas that one `Kv.Apply` sets or deletes.
+pub const MAX_APPLIED_SCHEMAS: usize = 1000;
+
 /// The size of one schema.
 pub const MAX_SCHEMA_BYTES: usize = 256 << 10;
 

@@ -10,20 +10,25 @@ use crate::call::Call;
 
 impl Call {
     pub(crate) async fn apply(self, apply: v1::ApplyRequest) -> Result<v1::ApplyResponse, Error> {
-        let schema = match (apply.set_schema, apply.delete_schema) {
-            (None, prefix) => (!prefix.is_empty()).then(|| Schema { prefix, ..Schema::default() }),
-            (Some(set), _) if set.json.is_empty() => return Err(Error::invalid("the schema is empty")),
-            (Some(v1::Schema { prefix, json, overrides }), deleted) if deleted.is_empty() => {
-                Some(Schema { prefix, overrides, json })
+        if apply.set_schema.is_some() && !apply.delete_schema.is_empty() {
+            return Err(Error::invalid("set_schema and delete_schema are both given: give one of them"));
+        }
+        let mut schemas = Vec::new();
+        for v1::Schema { prefix, json, overrides } in apply.set_schema.into_iter().chain(apply.set_schemas) {
+            if json.is_empty() {
+                return Err(Error::invalid("the schema is empty"));
             }
-            (Some(_), _) => {
-                return Err(Error::invalid("set_schema and delete_schema are both given: give one of them"));
-            }
-        };
+            schemas.push(Schema { prefix, overrides, json });
+        }
+        if !apply.delete_schema.is_empty() {
+            schemas.push(Schema::deletion(apply.delete_schema));
+        }
+        schemas.extend(apply.delete_schemas.into_iter().map(Schema::deletion));
+
         let request = Apply {
             changes: apply.changes.into_iter().map(key_change).collect::<Result<_, _>>()?,
             compare: apply.compare.into_iter().map(txn::compare).collect::<Result<_, _>>()?,
-            schema,
+            schemas,
             message: apply.message,
             dry_run: apply.dry_run,
             request_id: request_id(apply.request_id, apply.issued_revision),

@@ -3,6 +3,7 @@
 use std::mem::replace;
 
 use lograft_types::Revision;
+use lograft_types::level::Feature;
 use serde::{Deserialize, Serialize};
 
 use super::Command;
@@ -13,8 +14,10 @@ use crate::schemas::Schema;
 pub struct Annotation {
     /// Why the change is made, for the history; empty if there is no message.
     pub message: String,
-    /// The schema to set or delete, if the transaction succeeds.
-    pub schema: Option<Schema>,
+    /// The schemas to set or delete, if the transaction succeeds.
+    pub schemas: Vec<Schema>,
+    /// The write is refused unless the schemas that it replaces or deletes have this [`Schema::digest`].
+    pub if_schemas: Option<u64>,
     /// Whether a transaction omits the results of its operations, so that it can be retried however many it has.
     pub is_brief: bool,
     /// Shows that the result was validated. It may differ between retries.
@@ -32,7 +35,15 @@ pub struct Check {
 
 impl Annotation {
     pub(super) fn size_bytes(&self) -> usize {
-        self.message.len() + self.schema.as_ref().map_or(0, Schema::size_bytes)
+        self.message.len() + self.schemas.iter().map(Schema::size_bytes).sum::<usize>()
+    }
+
+    pub(super) const fn feature(&self) -> Feature {
+        if self.schemas.len() > 1 || self.if_schemas.is_some() {
+            Feature::SchemasAsData
+        } else {
+            Feature::Annotations
+        }
     }
 }
 
@@ -55,9 +66,9 @@ impl Command {
         if let Self::Annotated(annotation, _) = self { Some(annotation) } else { None }
     }
 
-    /// The schema that the command sets or deletes.
-    pub fn schema(&self) -> Option<&Schema> {
-        self.annotation()?.schema.as_ref()
+    /// The schemas that the command sets or deletes.
+    pub fn schemas(&self) -> &[Schema] {
+        self.annotation().map_or(&[], |annotation| &annotation.schemas)
     }
 
     /// Replaces the check of a Set, a Delete or a transaction.

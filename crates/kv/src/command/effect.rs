@@ -152,6 +152,8 @@ pub enum Refusal {
     SchemasOverlap,
     /// All schemas together would exceed [`MAX_SCHEMAS_BYTES`](crate::MAX_SCHEMAS_BYTES).
     SchemasFull,
+    /// [`Annotation::if_schemas`](crate::Annotation::if_schemas) does not hold.
+    SchemasChanged,
 }
 
 impl Effect {

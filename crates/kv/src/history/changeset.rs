@@ -1,4 +1,5 @@
-//! The records of the history: one [`Changeset`] per revision, with one [`Record`] per changed key.
+//! The records of the history: one [`Changeset`] per revision, with one [`Record`] per changed key, and one
+//! [`SchemaChange`] per changed schema.
 
 use std::ops::{Add, Sub};
 use std::slice;
@@ -12,6 +13,7 @@ use crate::command::effect::VersionedValue;
 use crate::command::selection::KeyRange;
 use crate::map::key::Key;
 use crate::map::stored_value::StoredValue;
+use crate::schemas::SchemaChange;
 
 /// The memory charged for a record, excluding a long key and the value. Like all sizes here, it decides what is
 /// evicted, so nodes that disagreed about it would diverge.
@@ -51,6 +53,14 @@ impl Size {
     pub(super) fn add_record(&mut self, key: &[u8], stored: Option<&StoredValue>) {
         self.record_bytes += RECORD_BYTES + allocated_bytes(Key::heap_bytes(key));
         self.value_bytes += stored.map_or(0, |stored| VALUE_BYTES + stored.value().len() as u64);
+    }
+
+    fn add_schema(&mut self, change: &SchemaChange) {
+        self.record_bytes += RECORD_BYTES;
+        for schema in change.sides() {
+            self.record_bytes += VALUE_BYTES + (schema.prefix.len() + schema.overrides.len()) as u64;
+            self.value_bytes += allocated_bytes(schema.json.len());
+        }
     }
 
     pub(super) const fn total_bytes(self) -> u64 {
@@ -244,6 +254,8 @@ enum Records {
         /// It is here rather than in the author, because this variant has space for it.
         message: Option<Arc<str>>,
         is_import: bool,
+        /// In the order of their prefixes. With these, there may be no records.
+        schemas: Option<Arc<[SchemaChange]>>,
     },
 }
 
@@ -252,17 +264,19 @@ enum Records {
 pub(crate) struct Note {
     /// Why the change was made.
     pub(crate) message: Option<Arc<str>>,
-    /// Whether it came through `Kv.Apply`, and replaced a value.
+    /// Whether it came through `Kv.Apply`, and replaced a value or a schema.
     pub(crate) is_import: bool,
+    /// The schemas that it changes.
+    pub(crate) schemas: Vec<SchemaChange>,
 }
 
 impl Changeset {
-    /// Builds a changeset from at least one record, and leaves `records` empty.
+    /// Builds a changeset from at least one record or schema, and leaves `records` empty.
     ///
     /// Several changes of one key become one, because a key has one state per revision. The API rejects such
     /// transactions, but the state machine must handle every entry.
     pub(crate) fn new(author: Author, note: Note, records: &mut Vec<Record>) -> Self {
-        if records.len() == 1 && note.message.is_none() && !note.is_import {
+        if records.len() == 1 && note.message.is_none() && !note.is_import && note.schemas.is_empty() {
             return Self { author, records: Records::One(records.remove(0)) };
         }
         let mut records = std::mem::take(records);
@@ -281,9 +295,11 @@ impl Changeset {
             is_repeated
         });
         if repeated.is_empty() {
-            let others = records[1..].iter().map(|record| &*record.key);
-            let shared = others.fold(Place::of(&records[0].key), Place::and).shared;
-            let Note { message, is_import } = note;
+            let Note { message, is_import, schemas } = note;
+            let shared = names(&records, &schemas)
+                .skip(1)
+                .fold(Place::of(first_name(&records, &schemas)), Place::and)
+                .shared;
             return Self {
                 author,
                 records: Records::Many {
@@ -292,6 +308,7 @@ impl Changeset {
                     shared,
                     message,
                     is_import,
+                    schemas: (!schemas.is_empty()).then(|| schemas.into()),
                 },
             };
         }
@@ -304,7 +321,9 @@ impl Changeset {
     pub(super) fn place(&self) -> Place<'_> {
         match &self.records {
             Records::One(record) => Place::of(&record.key),
-            Records::Many { records, shared, .. } => Place { key: &records[0].key, shared: *shared },
+            Records::Many { records, shared, .. } => {
+                Place { key: first_name(records, self.schemas()), shared: *shared }
+            }
         }
     }
 
@@ -338,6 +357,19 @@ impl Changeset {
         }
     }
 
+    /// Returns the changes of schemas. Their positions follow those of the records.
+    pub(crate) fn schemas(&self) -> &[SchemaChange] {
+        match &self.records {
+            Records::One(_) => &[],
+            Records::Many { schemas, .. } => schemas.as_deref().unwrap_or_default(),
+        }
+    }
+
+    /// Returns the number of changed keys and schemas.
+    pub(crate) fn len(&self) -> usize {
+        self.records().len() + self.schemas().len()
+    }
+
     /// Returns the records, unless a clone shares them.
     pub(super) fn unshared_records(&mut self) -> Option<&mut [Record]> {
         match &mut self.records {
@@ -350,7 +382,10 @@ impl Changeset {
     pub(super) fn drop_values(&mut self) {
         let records = match &mut self.records {
             Records::One(record) => slice::from_mut(record),
-            Records::Many { records, .. } => Arc::make_mut(records),
+            Records::Many { records, schemas, .. } => {
+                schemas.iter_mut().flat_map(Arc::make_mut).for_each(SchemaChange::drop_json);
+                Arc::make_mut(records)
+            }
         };
         for record in records {
             if let Some(stored) = record.value() {
@@ -389,6 +424,16 @@ impl Changeset {
         let message_bytes = allocated_bytes(self.message().map_or(0, |message| message.len()));
         let mut size = Size { record_bytes: user_bytes + message_bytes, value_bytes: 0 };
         self.records().iter().for_each(|record| size.add_record(&record.key, record.value()));
+        self.schemas().iter().for_each(|change| size.add_schema(change));
         size
     }
+}
+
+/// Returns the changed keys, and then the prefixes of the changed schemas.
+fn names<'a>(records: &'a [Record], schemas: &'a [SchemaChange]) -> impl Iterator<Item = &'a [u8]> {
+    records.iter().map(|record| &*record.key).chain(schemas.iter().map(|change| change.prefix().as_bytes()))
+}
+
+fn first_name<'a>(records: &'a [Record], schemas: &'a [SchemaChange]) -> &'a [u8] {
+    names(records, schemas).next().expect("a changeset should change a key or a schema")
 }

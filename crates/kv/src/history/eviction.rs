@@ -209,7 +209,7 @@ impl History {
                     usage.add(changeset.place(), changeset.size());
                 }
                 old = revision;
-                work += changeset.records().len();
+                work += changeset.len();
                 if work >= max_work {
                     break;
                 }
@@ -237,7 +237,7 @@ impl History {
                     usage.add(changeset.place(), changeset.size());
                 }
                 released = revision;
-                work += changeset.records().len();
+                work += changeset.len();
                 if work >= max_work {
                     break;
                 }
@@ -348,7 +348,7 @@ impl History {
                 break;
             }
             size_bytes -= changeset.size().total_bytes();
-            records += changeset.records().len();
+            records += changeset.len();
             through = Some(revision);
         }
         through
@@ -385,16 +385,12 @@ impl History {
         };
         mark!(HistoryValuesDropped);
         let values = Size { record_bytes: 0, ..changeset.size() };
-        for record in changeset.records() {
-            let (hash, line_bytes) = ChangeLine::value_share(revision, record);
-            self.hash_sum = self.hash_sum.wrapping_sub(hash);
-            self.line_bytes -= line_bytes;
-        }
+        let before = ChangeLine::value_totals(revision, changeset);
         changeset.drop_values();
-        let records = changeset.records();
-        self.line_bytes +=
-            records.iter().map(|record| ChangeLine::value_share(revision, record).1).sum::<u64>();
-        let work = records.len();
+        let after = ChangeLine::value_totals(revision, changeset);
+        self.hash_sum = self.hash_sum.wrapping_sub(before.hash_sum).wrapping_add(after.hash_sum);
+        self.line_bytes = self.line_bytes - before.size_bytes + after.size_bytes;
+        let work = changeset.len();
         self.last_dropped = self.last_dropped.max(revision);
         Arc::make_mut(&mut self.accounts).refund(changeset.place(), values, is_old);
         work
@@ -403,7 +399,7 @@ impl History {
     /// Moves the first changeset of the log to the archive. Returns the number of its records.
     fn archive_first(&mut self) -> usize {
         let (revision, changeset) = self.take_first();
-        let work = changeset.records().len();
+        let work = changeset.len();
         self.settings.archived = revision;
         self.archive.insert(revision, changeset);
         work
@@ -427,7 +423,7 @@ impl History {
         let is_old = self.counts_as_old(revision, changeset);
         Arc::make_mut(&mut self.accounts).refund(changeset.place(), changeset.size(), is_old);
         self.uncount(revision, changeset);
-        changeset.records().len()
+        changeset.len()
     }
 }
 

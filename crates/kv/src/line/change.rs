@@ -5,10 +5,11 @@
 //! {"change":2,"time_ms":1798761600000,"key":"a","absent_since":0}
 //! {"change":3,"time_ms":1798761600200,"user":"ann","key":"a","value":"old","create_revision":2,"mod_revision":2,…}
 //! {"change":3,"op":1,"delete":true,"cause":"deleted","key":"b","size":90000,"create_revision":2,…}
+//! {"change":3,"op":2,"schema":{"before":{"schema_of":"app/","json":"{}"}}}
 //! ```
 //!
 //! A change's line describes the state that the change replaced. Only the first change of a revision has the time, the
-//! user and the message; the others have their position.
+//! user and the message; the others have their position. The changes of schemas come last, and have both states.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -18,9 +19,10 @@ use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_128;
 
 use super::field::Field;
-use super::{append_json, append_metadata, append_pair, digits, metadata_bytes};
+use super::{Totals, append_json, append_metadata, append_pair, digits, metadata_bytes};
 use crate::history::changeset::{Author, Before, Changeset, DeleteCause, Record};
 use crate::history::retention::RevisionAges;
+use crate::schemas::SchemaChange;
 use crate::store::state_hash::with_number;
 
 /// The replicated settings and clock of the history. The line is omitted if all fields are 0.
@@ -101,7 +103,14 @@ pub(crate) struct ChangeLine<'a> {
     pub(crate) message: Option<Arc<str>>,
     /// False unless `op` is 0.
     pub(crate) is_import: bool,
-    pub(crate) record: Cow<'a, Record>,
+    pub(crate) changed: Changed<'a>,
+}
+
+/// What a [`ChangeLine`] is about.
+#[derive(Clone, Debug)]
+pub(crate) enum Changed<'a> {
+    Key(Cow<'a, Record>),
+    Schema(Cow<'a, SchemaChange>),
 }
 
 impl<'a> ChangeLine<'a> {
@@ -116,13 +125,18 @@ impl<'a> ChangeLine<'a> {
         changeset: &'a Changeset,
         first: u32,
     ) -> impl Iterator<Item = Self> {
-        changeset.records()[first as usize..].iter().zip(first..).map(move |(record, op)| Self {
+        let keys = changeset.records();
+        let changed = move |op: usize| match keys.get(op) {
+            Some(record) => Changed::Key(Cow::Borrowed(record)),
+            None => Changed::Schema(Cow::Borrowed(&changeset.schemas()[op - keys.len()])),
+        };
+        (first..changeset.len() as u32).map(move |op| Self {
             revision,
             op,
             author: (op == 0).then_some(Cow::Borrowed(&changeset.author)),
             message: changeset.message().filter(|_| op == 0).cloned(),
             is_import: op == 0 && changeset.is_import(),
-            record: Cow::Borrowed(record),
+            changed: changed(op as usize),
         })
     }
 
@@ -138,7 +152,8 @@ impl<'a> ChangeLine<'a> {
 
     /// Returns the line's hash; see [`crate::store::state_hash`].
     pub(crate) fn hash(&self) -> u128 {
-        let Record { key, is_delete, cause, before } = &*self.record;
+        let Changed::Key(record) = &self.changed else { return XxHash3_128::oneshot(&self.text()) };
+        let Record { key, is_delete, cause, before } = &**record;
         let (size_and_type, create_revision, version, lease) =
             before.metadata().map_or((0, 0, 0, LeaseId::NONE), |old| {
                 let size_and_type = u64::from(old.size_bytes) + (u64::from(old.value_type.bits()) << 32);
@@ -168,26 +183,44 @@ impl<'a> ChangeLine<'a> {
             .wrapping_add(self.message.as_ref().map_or(0, message_hash))
     }
 
-    /// Returns the parts of a line's hash and length that change when its value is dropped.
-    pub(crate) fn value_share(revision: Revision, record: &Record) -> (u128, u64) {
-        (value_hash(revision, &record.before), state_bytes(record))
+    /// Returns the parts of the hash and length of a changeset's lines that change when its values are dropped.
+    pub(crate) fn value_totals(revision: Revision, changeset: &'a Changeset) -> Totals {
+        let mut totals = Totals::default();
+        for record in changeset.records() {
+            totals.add(Totals {
+                hash_sum: value_hash(revision, &record.before),
+                size_bytes: state_bytes(record),
+            });
+        }
+        for line in Self::from_op(revision, changeset, changeset.records().len() as u32) {
+            totals.add(Totals { hash_sum: line.hash(), size_bytes: line.line_bytes() });
+        }
+        totals
+    }
+
+    /// Returns the line with its newline.
+    fn text(&self) -> Vec<u8> {
+        let mut text = Vec::new();
+        self.append_to(&mut text);
+        text.push(b'\n');
+        text
     }
 
     /// Returns the length of the line in bytes, including the newline.
     pub(crate) fn line_bytes(&self) -> u64 {
+        let Changed::Key(record) = &self.changed else { return self.text().len() as u64 };
         let named = |name: &str, number| name.len() as u64 + digits(number);
         let position = match &self.author {
             Some(author) => named(",\"time_ms\":", author.time_ms),
             None => named(",\"op\":", self.op.into()),
         };
         let texts: usize = self.texts().map(|field| 1 + field.encoded_len()).sum();
-        let delete =
-            if self.record.is_delete { DELETE.len() + cause_field(self.record.cause).len() } else { 0 };
+        let delete = if record.is_delete { DELETE.len() + cause_field(record.cause).len() } else { 0 };
         let import = if self.is_import { IMPORT.len() } else { 0 };
         named("{\"change\":", self.revision.get())
             + position
             + (texts + import + delete) as u64
-            + state_bytes(&self.record)
+            + state_bytes(record)
     }
 
     /// Appends the line without its newline.
@@ -204,27 +237,36 @@ impl<'a> ChangeLine<'a> {
         if self.is_import {
             out.extend_from_slice(IMPORT);
         }
-        let Record { key, is_delete, cause, before } = &*self.record;
-        if *is_delete {
-            out.extend_from_slice(DELETE);
-            out.extend_from_slice(cause_field(*cause));
-        }
-        out.push(b',');
-        match before {
-            Before::Retained { stored, .. } => append_pair(key, stored, out),
-            Before::Absent { since } => {
-                Field::new("key", key).append_to(out);
-                append_json(",\"absent_since\":", since.get(), out);
-            }
-            Before::Dropped(metadata) => {
-                Field::new("key", key).append_to(out);
-                append_json(",\"size\":", metadata.size_bytes, out);
-                append_metadata(*metadata, out);
-            }
+        match &self.changed {
+            Changed::Key(record) => append_record(record, out),
+            Changed::Schema(change) => append_json(SCHEMA, change, out),
         }
         out.push(b'}');
     }
 }
+
+fn append_record(Record { key, is_delete, cause, before }: &Record, out: &mut Vec<u8>) {
+    if *is_delete {
+        out.extend_from_slice(DELETE);
+        out.extend_from_slice(cause_field(*cause));
+    }
+    out.push(b',');
+    match before {
+        Before::Retained { stored, .. } => append_pair(key, stored, out),
+        Before::Absent { since } => {
+            Field::new("key", key).append_to(out);
+            append_json(",\"absent_since\":", since.get(), out);
+        }
+        Before::Dropped(metadata) => {
+            Field::new("key", key).append_to(out);
+            append_json(",\"size\":", metadata.size_bytes, out);
+            append_metadata(*metadata, out);
+        }
+    }
+}
+
+/// The name of the field that has the change of a schema.
+pub(super) const SCHEMA: &str = ",\"schema\":";
 
 /// The field that marks the first change of an import.
 pub(super) const IMPORT: &[u8] = b",\"import\":true";

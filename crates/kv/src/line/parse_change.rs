@@ -9,13 +9,14 @@ use lograft_types::Revision;
 use lograft_types::mismatch::Mismatch;
 use serde::de::IgnoredAny;
 
-use super::change::{ChangeLine, DELETE, IMPORT, cause_field};
+use super::change::{ChangeLine, Changed, DELETE, IMPORT, SCHEMA, cause_field};
 use super::field::Field;
 use super::parse::{take_metadata, take_number};
 use crate::command::effect::VersionedValue;
 use crate::history::changeset::{Author, Before, DeleteCause, Metadata, Record};
 use crate::map::key::Key;
 use crate::map::stored_value::StoredValue;
+use crate::schemas::SchemaChange;
 use crate::store::state_hash::pair_hash;
 use crate::text::skip;
 
@@ -30,6 +31,22 @@ pub(super) fn take_change(rest: &mut &[u8]) -> Option<ChangeLine<'static>> {
     let message =
         if op == 0 && rest.starts_with(b",\"message") { Some(take_name(rest, "message")?) } else { None };
     let is_import = op == 0 && skip(rest, IMPORT).is_some();
+    let changed = match skip(rest, SCHEMA.as_bytes()) {
+        Some(()) => Changed::Schema(Cow::Owned(take_schema_change(rest)?)),
+        None => Changed::Key(Cow::Owned(take_record(rest, revision)?)),
+    };
+    skip(rest, b"}\n")?;
+    (revision > Revision::EMPTY_STORE).then_some(ChangeLine {
+        revision,
+        op,
+        author,
+        message,
+        is_import,
+        changed,
+    })
+}
+
+fn take_record(rest: &mut &[u8], revision: Revision) -> Option<Record> {
     let is_delete = skip(rest, DELETE).is_some();
     let cause = if is_delete { take_cause(rest) } else { None };
     let state_start = rest.len();
@@ -46,23 +63,22 @@ pub(super) fn take_change(rest: &mut &[u8]) -> Option<ChangeLine<'static>> {
         let stored = StoredValue::with_line(&key, versioned, line_bytes.into());
         Before::Retained { hash: pair_hash(&key, &stored).to_le_bytes(), line_bytes, stored }
     };
-    skip(rest, b"}\n")?;
     // Reads follow `since` from record to record, which ends only if it always decreases.
-    let is_possible = before.since() < revision && revision > Revision::EMPTY_STORE;
-    is_possible.then_some(ChangeLine {
-        revision,
-        op,
-        author,
-        message,
-        is_import,
-        record: Cow::Owned(Record { key, is_delete, cause, before }),
-    })
+    (before.since() < revision).then_some(Record { key, is_delete, cause, before })
+}
+
+fn take_schema_change(rest: &mut &[u8]) -> Option<SchemaChange> {
+    let change: SchemaChange = serde_json::Deserializer::from_slice(rest).into_iter().next()?.ok()?;
+    skip(rest, &serde_json::to_vec(&change).ok()?)?;
+    let prefix = change.prefix();
+    let is_possible = !prefix.is_empty() && change.sides().all(|schema| schema.prefix == prefix);
+    is_possible.then_some(change)
 }
 
 /// Describes a line that [`take_change`] rejected.
 pub(super) fn change_error(line: &[u8]) -> Mismatch {
     const FIELDS: &str = "change time_ms op user user64 message message64 import delete cause key key64 \
-                          absent_since size value value64 create_revision mod_revision version lease type";
+                          absent_since size value value64 create_revision mod_revision version lease type schema";
     let fields: BTreeMap<String, IgnoredAny> = serde_json::from_slice(line).unwrap_or_default();
     match fields.keys().find(|name| !FIELDS.split(' ').any(|known| known == *name)) {
         Some(name) => Mismatch::UnknownField(name.clone()),

@@ -17,7 +17,6 @@ use super::plan::Plan;
 use super::quota::Growth;
 use super::work::HASHED_BYTES;
 use crate::access::owner_id;
-use crate::command::annotation::Annotation;
 use crate::command::effect::{Effect, KeyValue, OpEffect, Outcome, Page, Refusal, TxnEffect, VersionedValue};
 use crate::command::json::{Parts, plain_key_of_set};
 use crate::command::selection::KeyRange;
@@ -30,6 +29,7 @@ use crate::line::Totals;
 use crate::line::change::{HistoryLine, Purge};
 use crate::map::stored_value::StoredValue;
 use crate::requests::OtherRequest;
+use crate::schemas::SchemaChange;
 use crate::store::capacity::{deletion_bytes, type_bytes};
 use crate::store::cluster_state::Publication;
 
@@ -193,34 +193,13 @@ impl Store {
         self.execute_bare(index, user, Note::default(), command)
     }
 
-    pub(super) fn execute_annotated(
+    pub(super) fn execute_bare(
         &mut self,
         index: LogIndex,
         user: Option<&str>,
-        annotation: Annotation,
+        mut note: Note,
         command: Command,
     ) -> Outcome {
-        let schemas = match annotation.schema.map(|schema| self.schemas.changed(&schema)).transpose() {
-            Ok(schemas) => schemas,
-            Err(refusal) => return Outcome { revision: self.revision, effect: Effect::Refused(refusal) },
-        };
-        let note = Note {
-            message: (!annotation.message.is_empty()).then(|| annotation.message.into()),
-            is_import: annotation.is_brief && self.is_enabled(Feature::UndoForADay),
-        };
-        let mut outcome = self.execute_bare(index, user, note, command);
-        if let Effect::Txn(effect) = &mut outcome.effect {
-            if let Some(schemas) = schemas.filter(|_| effect.succeeded) {
-                self.schemas = schemas;
-            }
-            if annotation.is_brief {
-                effect.effects = Vec::new();
-            }
-        }
-        outcome
-    }
-
-    fn execute_bare(&mut self, index: LogIndex, user: Option<&str>, note: Note, command: Command) -> Outcome {
         let next = self.revision.next();
         let before = self.data_size();
         self.deletions_bytes = Some(self.capacity().deletions_bytes(self.memory(), self.feature_level()));
@@ -248,7 +227,11 @@ impl Store {
                     prev: self.delete(&key, next, Some(DeleteCause::Deleted)).map(Into::into),
                 },
             },
-            Command::Txn(txn) => self.run_txn(user, &txn, next),
+            Command::Txn(txn) => {
+                let effect = self.run_txn(user, &txn, &note.schemas, next);
+                self.commit_schemas(&effect, &mut note, next);
+                effect
+            }
             Command::Noop => Effect::Noted,
             Command::CompactTombstones { through } => {
                 if through > Revision::new(0) {
@@ -381,9 +364,10 @@ impl Store {
             self.tombstones.compact(self.revision);
             return;
         }
-        note.is_import &= self.changes.iter().any(|record| record.before.metadata().is_some());
-        let changeset =
-            (changed > 0).then(|| Changeset::new(self.history.author(user), note, &mut self.changes));
+        note.is_import &= self.changes.iter().any(|record| record.before.metadata().is_some())
+            || note.schemas.iter().any(|change| change.before.is_some());
+        let changeset = (changed + note.schemas.len() > 0)
+            .then(|| Changeset::new(self.history.author(user), note, &mut self.changes));
         let evicted = self.history.record(changeset, (before, self.data_size()), max_records)
             + self.tombstones.trim(self.history.floor(), changed + max_tombstones);
         self.touched_keys = self.touched_keys.max(changed).max(evicted);
@@ -485,15 +469,15 @@ impl Store {
     pub fn read(&self, user: Option<&str>, txn: &Txn) -> Effect {
         assert!(!txn.is_write(), "a transaction that writes was passed to the read-only path");
         // Cloning is O(1), and a read-only transaction does not modify the clone.
-        self.clone().run_txn(user, txn, self.revision)
+        self.clone().run_txn(user, txn, &[], self.revision)
     }
 
-    /// Executes a transaction. Its changes get the revision `next`.
-    fn run_txn(&mut self, user: Option<&str>, txn: &Txn, next: Revision) -> Effect {
+    /// Executes a transaction. Its changes get the revision `next`. `schemas` count towards its growth.
+    fn run_txn(&mut self, user: Option<&str>, txn: &Txn, schemas: &[SchemaChange], next: Revision) -> Effect {
         let mut plan = Plan::new(self, user, txn);
         self.plan(txn, &mut plan);
         self.touched_keys = plan.touched_keys;
-        let growth = |store: &Self| Growth::for_txn(txn, &plan.decisions, store);
+        let growth = |store: &Self| Growth::for_txn(txn, schemas, &plan.decisions, store);
         if let Some(refusal) = plan.refusal().or_else(|| self.quota_refusal(user, growth)) {
             return Effect::Refused(refusal);
         }

@@ -186,7 +186,7 @@ impl Access {
             }
             Command::Idempotent(_, command) => self.missing_for_command(user, command),
             Command::Annotated(annotation, command) => {
-                let ranges = annotation.schema.iter().flat_map(Schema::ranges);
+                let ranges = annotation.schemas.iter().flat_map(Schema::ranges);
                 let mut needed =
                     ranges.flat_map(|range| [Privilege::Write(range.clone()), Privilege::Read(range)]);
                 needed

@@ -72,10 +72,10 @@ impl Store {
         Some(Refusal::Unchecked)
     }
 
-    /// Returns the schemas whose keys a command may write, and the one that it sets.
+    /// Returns the schemas whose keys a command may write, and those that it sets.
     fn schemas_for<'a>(&'a self, command: &'a Command) -> Vec<&'a Schema> {
         let written = self.schemas.written_by(command).into_iter().map(|schema| &**schema);
-        written.chain(command.schema().filter(|schema| !schema.json.is_empty())).collect()
+        written.chain(command.schemas().iter().filter(|schema| !schema.json.is_empty())).collect()
     }
 
     /// Hashes all that a verdict depends on besides the schemas' keys. A comparison may read any other key.

@@ -44,7 +44,7 @@ use crate::command::effect::VersionedValue;
 use crate::history::History;
 use crate::history::changeset::{Author, Before, Changeset, Note, Record};
 use crate::leases::Leases;
-use crate::line::change::{ChangeLine, HistoryLine};
+use crate::line::change::{ChangeLine, Changed, HistoryLine};
 use crate::line::parse::{LineError, parse_line};
 use crate::line::{BorrowedLine, Line, OwnedLine, RequestRecord, SortKey, Totals};
 use crate::map::key::Key;
@@ -172,7 +172,9 @@ fn prefetched<'a>(
 fn prefetch(lines: &[BorrowedLine<'_>]) {
     let values = lines.iter().filter_map(|line| match line {
         Line::Pair(_, stored) => Some(stored.value()),
-        Line::Change(change) => change.record.value().map(StoredValue::value),
+        Line::Change(ChangeLine { changed: Changed::Key(record), .. }) => {
+            record.value().map(StoredValue::value)
+        }
         _ => None,
     });
     black_box(values.clone().map(|value| value.len()).sum::<usize>());
@@ -445,7 +447,7 @@ impl StoreCheck {
 
     fn add_change(&mut self, change: ChangeLine<'static>) -> Result<(), LineError> {
         self.change_totals.add(Totals { hash_sum: change.hash(), size_bytes: change.line_bytes() });
-        let ChangeLine { revision, op, author, message, is_import, record } = change;
+        let ChangeLine { revision, op, author, message, is_import, changed } = change;
         if let Some(author) = author {
             let previous = Revision::new(revision.get() - 1);
             let settings = &self.store.history.settings;
@@ -459,13 +461,23 @@ impl StoreCheck {
             }
             self.close_changeset()?;
             self.open = Some((revision, author.into_owned(), Vec::new()));
-            self.open_note = Note { message, is_import };
+            self.open_note = Note { message, is_import, schemas: Vec::new() };
             self.last_change = Some(revision);
         }
-        let open =
-            self.open.as_mut().filter(|(open, _, records)| (*open, records.len()) == (revision, op as usize));
+        let schemas = &mut self.open_note.schemas;
+        let open = self
+            .open
+            .as_mut()
+            .filter(|(open, _, records)| (*open, records.len() + schemas.len()) == (revision, op as usize));
         let (_, _, records) = open.ok_or(LineError::History { revision })?;
-        let mut record = record.into_owned();
+        let mut record = match changed {
+            Changed::Key(record) if schemas.is_empty() => record.into_owned(),
+            Changed::Schema(change) if schemas.last().is_none_or(|last| last.prefix() < change.prefix()) => {
+                schemas.push(change.into_owned());
+                return Ok(());
+            }
+            Changed::Key(_) | Changed::Schema(_) => return Err(LineError::History { revision }),
+        };
         self.open_bytes += record.value().map_or(0, |stored| stored.value().len() as u64);
         // One revision may have deleted all values of the store.
         if (!self.keeps_records || self.rebuild.excludes(self.open_bytes))

@@ -19,7 +19,7 @@ use crate::command::txn::{Compare, CompareTarget, Op, Operand, Ordering, Txn};
 use crate::command::{Command, UserRef};
 use crate::history::changeset::Before;
 use crate::leases::types::{Attachment, Lease};
-use crate::line::change::ChangeLine;
+use crate::line::change::{ChangeLine, Changed};
 use crate::store::state_hash::{compacted_through_hash, lease_hash, pair_hash, state_hash, tombstone_hash};
 use past::Past;
 
@@ -50,8 +50,10 @@ impl Store {
         let changesets = self.history.all_after(lograft_types::Revision::new(0));
         let changes = changesets.flat_map(|(revision, changeset)| ChangeLine::all(revision, changeset));
         let changes = changes.map(|line| {
-            if let Before::Retained { stored, hash, .. } = &line.record.before {
-                assert_eq!(u128::from_le_bytes(*hash), pair_hash(&line.record.key, stored));
+            if let Changed::Key(record) = &line.changed
+                && let Before::Retained { stored, hash, .. } = &record.before
+            {
+                assert_eq!(u128::from_le_bytes(*hash), pair_hash(&record.key, stored));
             }
             line.hash()
         });

@@ -21,6 +21,7 @@ use crate::history::{Compacted, HistoryStatus};
 use crate::map::key::Key;
 use crate::map::ordered_map::Usage;
 use crate::map::stored_value::StoredValue;
+use crate::schemas::SchemaChange;
 use crate::store::capacity::deletion_bytes;
 use crate::store::state_hash::pair_hash;
 
@@ -37,6 +38,19 @@ pub struct PastChange {
     pub diff: KeyDiff,
     /// Why the key was deleted, if it was, and if that is recorded.
     pub cause: Option<DeleteCause>,
+}
+
+/// One change of a schema, as the history lists it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PastSchemaChange {
+    /// The revision of the change, and its position, which follows those of the revision's keys.
+    pub position: ChangePosition,
+    /// Who made the change, and when.
+    pub author: Author,
+    /// What the author has said about the revision.
+    pub message: Option<Arc<str>>,
+    /// The schema before and after the change.
+    pub change: SchemaChange,
 }
 
 /// The position of a change in the history.
@@ -184,6 +198,10 @@ impl Store {
         let mut incomplete = self.history.between(floor, self.history.oldest_revision());
         let last_dropped = incomplete.rfind(|(_, changeset)| {
             changeset.positions_in(range).iter().any(|op| is_dropped(&changeset.records()[*op as usize]))
+                || changeset
+                    .schemas()
+                    .iter()
+                    .any(|change| change.is_dropped() && range.encloses(&change.range()))
         });
         last_dropped.map_or(floor, |(revision, _)| revision)
     }
@@ -444,6 +462,32 @@ impl Store {
         })
     }
 
+    /// Like [`Self::changes`], for the schemas whose whole prefix lies in the range. Scans the history.
+    ///
+    /// Nothing reveals a change of a schema that was evicted.
+    pub fn schema_changes<'a>(
+        &'a self,
+        range: &'a KeyRange,
+        from: Revision,
+        end: ChangePosition,
+    ) -> impl Iterator<Item = PastSchemaChange> {
+        // One key is not a prefix, so its history needs no scan.
+        let from = if range.key().is_some() { from.max(end.revision) } else { from };
+        let logged = self.history.between(from, end.revision).rev();
+        logged.chain(self.history.archived(from, end.revision)).flat_map(move |(revision, changeset)| {
+            let ops = changeset.records().len() as u32..changeset.len() as u32;
+            ops.zip(changeset.schemas()).rev().filter_map(move |(op, change)| {
+                let position = ChangePosition { revision, op };
+                (position < end && range.encloses(&change.range())).then(|| PastSchemaChange {
+                    position,
+                    author: changeset.author.clone(),
+                    message: changeset.message().cloned(),
+                    change: change.clone(),
+                })
+            })
+        })
+    }
+
     /// Whether the history has a record of every change of a range after a revision. Below the floor, that takes a scan
     /// of the changed keys.
     pub fn lists_changes_after(&self, range: &KeyRange, known: Revision) -> bool {
@@ -457,13 +501,17 @@ impl Store {
                 && self.changed_since(known, range).all(|latest| is_archived(latest.key))
     }
 
-    /// Returns the smallest range with all keys that a revision changed, if the revision is in the history's archive.
+    /// Returns the smallest range with all keys and schemas that a revision changed, if it is in the history's archive.
     pub fn archived_span(&self, revision: Revision) -> Option<KeyRange> {
         let (_, changeset) =
             self.history.archived(Revision::new(revision.get().checked_sub(1)?), revision).next()?;
         let by_key = changeset.positions_in(&KeyRange::default());
         let only = |op: &u32| KeyRange::only(&Bytes::copy_from_slice(&changeset.records()[*op as usize].key));
-        Some(KeyRange { start: only(by_key.first()?).start, end: only(by_key.last()?).end })
+        let keys = by_key.first().into_iter().chain(by_key.last()).map(only);
+        keys.chain(changeset.schemas().iter().map(SchemaChange::range)).reduce(|one, other| KeyRange {
+            start: one.start.min(other.start),
+            end: one.end.zip(other.end).map(|(one, other)| one.max(other)),
+        })
     }
 
     /// Whether no key of a range changed between a revision and the history's floor. Scans the changed keys.

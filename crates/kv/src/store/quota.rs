@@ -21,6 +21,7 @@ use crate::command::txn::{Op, Txn};
 use crate::leases::Leases;
 use crate::leases::types::Attachment;
 use crate::map::ordered_map::Usage;
+use crate::schemas::SchemaChange;
 use crate::store::capacity::{MAX_SMALL_GROWTH_BYTES, type_bytes};
 
 /// What a command would set and remove.
@@ -40,6 +41,8 @@ pub(super) struct Growth<'c> {
     attached_bytes: u64,
     /// The types that it states.
     types: BTreeMap<&'c Bytes, ValueType>,
+    /// The schemas that it changes.
+    schemas: Vec<SchemaChange>,
 }
 
 /// Prefix sums of a [`Growth`] in key order. They are computed once, and give its part in any range by binary search.
@@ -104,7 +107,7 @@ impl<'g> RunningTotals<'g> {
 
 impl Quota {
     fn usage(&self, store: &Store) -> Usage {
-        self.writable.iter().map(|range| store.usage(range)).sum()
+        self.writable.iter().map(|range| store.usage(range) + store.schema_usage(range)).sum()
     }
 
     fn leases(&self, store: &Store) -> u64 {
@@ -152,6 +155,9 @@ impl Quota {
             } else {
                 growth.within(writable, store, work)
             };
+        let (added_schemas, removed_schemas) = growth.schemas_within(writable);
+        let (added, removed) = (added + added_schemas, removed + removed_schemas);
+        *work += growth.schemas.len();
         if added.keys <= removed.keys && added.bytes <= removed.bytes {
             return None;
         }
@@ -181,8 +187,11 @@ impl<'c> Growth<'c> {
     }
 
     /// Returns the growth from a transaction. `decisions` holds the branch taken by it and each nested one, in order.
-    pub(super) fn for_txn(txn: &'c Txn, decisions: &[bool], store: &Store) -> Self {
+    pub(super) fn for_txn(txn: &'c Txn, schemas: &[SchemaChange], decisions: &[bool], store: &Store) -> Self {
         let mut growth = Self::default();
+        if decisions[0] {
+            growth.schemas = schemas.to_vec();
+        }
         growth.add(txn, &mut decisions.iter().copied(), store);
         growth.removed = joined(growth.removed);
 
@@ -237,10 +246,11 @@ impl<'c> Growth<'c> {
         self.leases > self.ended_leases.values().sum::<u64>()
     }
 
-    /// Whether the command adds a key or a lease, or attaches a key that had no lease.
+    /// Whether the command adds a key, a lease or a schema, or attaches a key that had no lease.
     fn creates_anything(&self, store: &Store) -> bool {
         self.adds_leases()
             || self.attached_bytes > 0
+            || self.schemas.iter().any(|change| change.before.is_none())
             || self.keys.iter().any(|(key, value_bytes)| value_bytes.is_some() && store.get(key).is_none())
     }
 
@@ -256,6 +266,14 @@ impl<'c> Growth<'c> {
             }
         }
         (before_bytes, after_bytes)
+    }
+
+    /// Returns the usage of the schemas that the command sets in these ranges, and of those that it replaces or deletes.
+    fn schemas_within(&self, ranges: &[KeyRange]) -> (Usage, Usage) {
+        let changes = || self.schemas.iter().filter(|change| contains(ranges, change.prefix().as_bytes()));
+        let added = changes().flat_map(|change| &change.after).map(|schema| schema.usage());
+        let removed = changes().flat_map(|change| &change.before).map(|schema| schema.usage());
+        (added.sum(), removed.sum())
     }
 
     /// The number of written keys and deleted ranges.
@@ -314,12 +332,18 @@ impl Store {
         let before = self.total_usage();
         let (old_type_bytes, new_type_bytes) = growth.type_bytes(self);
         let after_bytes = (before + added - removed).memory_bytes() + growth.attached_bytes + new_type_bytes;
-        if !growth.adds_leases() && after_bytes <= before.memory_bytes() + old_type_bytes {
+        let mut schemas = self.schemas.clone();
+        schemas.apply(&growth.schemas);
+        let old_schema_bytes = self.schemas.memory_bytes(self.feature_level());
+        let new_schema_bytes = schemas.memory_bytes(self.feature_level());
+        let grows =
+            after_bytes + new_schema_bytes > before.memory_bytes() + old_type_bytes + old_schema_bytes;
+        if !growth.adds_leases() && !grows {
             return None;
         }
 
-        let is_small = added.bytes + new_type_bytes
-            <= removed.bytes + old_type_bytes + MAX_SMALL_GROWTH_BYTES
+        let is_small = added.bytes + new_type_bytes + new_schema_bytes
+            <= removed.bytes + old_type_bytes + old_schema_bytes + MAX_SMALL_GROWTH_BYTES
             && !growth.creates_anything(self);
         if is_small && self.is_enabled(Feature::GrowthReserve) {
             // The reserve begins where the data is at its first use, which may be far beyond the limit.
@@ -332,6 +356,11 @@ impl Store {
             }
         }
         Some(Refusal::MemoryFull { limit_bytes: self.data_limit_bytes()? })
+    }
+
+    /// Returns what the schemas in a range count towards quotas.
+    pub(super) fn schema_usage(&self, range: &KeyRange) -> Usage {
+        if self.is_enabled(Feature::SchemasAsData) { self.schemas.usage(range) } else { Usage::default() }
     }
 
     /// Returns a role's current usage of its quota, excluding watches. All 0 if the role has no quota.

@@ -15,7 +15,7 @@
 //!   position in the revision, the time, 1 for a deletion, and of the replaced state its mod_revision (or
 //!   `absent_since`), size, type (4 bytes each), create_revision, version and lease. Fields that the record's line lacks
 //!   are 0. A retained value adds XXH3-128 of its pair's hash and the record's revision. The hash of the history's
-//!   settings is XXH3-128 of their numbers.
+//!   settings is XXH3-128 of their numbers. That of a schema's change is XXH3-128 of its line.
 //! - The sum of these hashes, modulo 2^128, represents the set of pairs, records, tombstones and leases: each is added
 //!   on insertion and subtracted on removal, in any order.
 //! - The state's hash is XXH3-128 of the sum (16 bytes) and the store's revision (8 bytes). So even a key that was

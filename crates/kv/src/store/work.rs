@@ -151,7 +151,7 @@ impl Store {
             | Command::Upgrade { .. } => {
                 let changesets =
                     self.history.all_after(Revision::new(0)).take(max_changes.min(MAX_COUNTED_REVISIONS));
-                change_work * changesets.map(|(_, changeset)| changeset.records().len()).sum::<usize>()
+                change_work * changesets.map(|(_, changeset)| changeset.len()).sum::<usize>()
             }
             Command::Bump { ages_keys, .. } => usize::from(*ages_keys) * change_work * self.leases.len(),
             Command::Access(_) => self.auth_change_work(),

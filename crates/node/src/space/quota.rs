@@ -7,7 +7,7 @@ use lograft_kv::{Command, Store};
 use crate::config::limits::Limits;
 
 pub(crate) fn is_quota_reached(limits: &Limits, store: &Store) -> bool {
-    limits.quota_bytes > 0 && store.total_usage().quota_bytes() >= limits.quota_bytes
+    limits.quota_bytes > 0 && store.quota_bytes() >= limits.quota_bytes
 }
 
 /// Whether the quota forbids an encoded command. The write that reaches the quota is accepted, so that refusals and the
@@ -19,6 +19,7 @@ pub(crate) fn exceeds_quota(limits: &Limits, store: &Store, payload: &[u8]) -> b
         && Command::decode(payload).is_ok_and(|command| {
             exceeds(command.size_bytes())
                 && !command.only_deletes()
+                && !store.only_shrinks_schemas(&command)
                 && !matches!(command.split_user().1, Command::Access(_))
         })
 }

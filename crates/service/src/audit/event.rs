@@ -1,6 +1,6 @@
 //! The contents of one audit log line. A line never contains a value or a token.
 
-use lograft_kv::{AccessChange, Command, Effect, KeyPermission, KeyRange, Op, Privilege, ROOT, Txn};
+use lograft_kv::{AccessChange, Command, Effect, KeyPermission, KeyRange, Op, Privilege, ROOT, Schema, Txn};
 use lograft_types::{ConfiguredMember, MemberChange, is_default};
 use serde::Serialize;
 
@@ -27,6 +27,11 @@ pub(crate) struct AuditEvent {
     /// denied request, this can be the HTTP method and path.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) target: Option<String>,
+    /// The prefixes whose schemas a write sets, and those whose schemas it deletes, if there are several in all.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) set_schemas: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) deleted_schemas: Vec<String>,
     /// What the user has said about a write.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(super) message: String,
@@ -72,6 +77,19 @@ fn text(bytes: &[u8]) -> String {
 }
 
 impl AuditEvent {
+    fn add_schemas(&mut self, schemas: &[Schema]) {
+        let only_deletes = schemas.iter().all(|schema| schema.json.is_empty());
+        self.change = if only_deletes { "schema delete" } else { "schema set" };
+        if let [schema] = schemas {
+            self.target = Some(schema.prefix.clone());
+            return;
+        }
+        for schema in schemas {
+            let list = if schema.json.is_empty() { &mut self.deleted_schemas } else { &mut self.set_schemas };
+            list.push(schema.prefix.clone());
+        }
+    }
+
     /// The event for a leadership transfer to the member `name`, or to any member if `name` is empty.
     pub(crate) fn leader_transfer(name: &str) -> Self {
         Self { change: "move leader", target: Some(name.to_owned()), ..Self::default() }
@@ -203,10 +221,8 @@ impl AuditEvent {
             Command::Annotated(annotation, command) => {
                 let mut event = Self::write(command, effect);
                 let has_failed = matches!(effect, Some(Effect::Txn(effect)) if !effect.succeeded);
-                if let Some(schema) = annotation.schema.as_ref().filter(|_| !has_failed) {
-                    let event = event.get_or_insert_default();
-                    event.change = if schema.json.is_empty() { "schema delete" } else { "schema set" };
-                    event.target = Some(schema.prefix.clone());
+                if !annotation.schemas.is_empty() && !has_failed {
+                    event.get_or_insert_default().add_schemas(&annotation.schemas);
                 }
                 return Some(Self { message: annotation.message.clone(), ..event? });
             }

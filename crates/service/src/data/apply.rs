@@ -1,24 +1,26 @@
-//! Applies many changes of keys, and that of a schema, in one revision.
+//! Applies many changes of keys, and of schemas, in one revision.
+
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use lograft_kv::{
     Annotation, Attachment, Command, Compare, CompareTarget, Effect, Op, Operand, Ordering, RequestId,
     Schema, Txn,
 };
-use lograft_types::{MAX_APPLIED_KEYS, Reason, Revision, ValueType};
+use lograft_types::{MAX_APPLIED_KEYS, MAX_APPLIED_SCHEMAS, Reason, Revision, ValueType, quote};
 
 use super::keys::{txn_effect, with_request_id};
 use crate::{Error, Reply, RequestContext, Service, schema, validate};
 
-/// A request to change keys and a schema.
+/// A request to change keys and schemas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Apply {
     /// The changes of keys.
     pub changes: Vec<KeyChange>,
     /// Further conditions.
     pub compare: Vec<Compare>,
-    /// The schema to set or, without any JSON, to delete.
-    pub schema: Option<Schema>,
+    /// The schemas to set or, without any JSON, to delete.
+    pub schemas: Vec<Schema>,
     /// Why the change is made, for the history.
     pub message: String,
     /// Only check the conditions and the schemas, which needs no permission to write.
@@ -46,19 +48,19 @@ impl Service {
     /// Makes all changes, or none. Returns whether the conditions held.
     ///
     /// # Errors
-    /// Fails like [`Self::txn`], or if the schema is invalid.
+    /// Fails like [`Self::txn`], or if a schema is invalid.
     pub async fn apply(&self, context: &RequestContext, request: Apply) -> Result<Reply<bool>, Error> {
-        let Apply { changes, mut compare, schema, message, dry_run, request_id } = request;
+        let Apply { changes, mut compare, schemas, message, dry_run, request_id } = request;
         let max_compare = self.limits().max_txn_ops;
         if changes.len() > MAX_APPLIED_KEYS || compare.len() > max_compare {
             let why =
                 format!("the request may have {MAX_APPLIED_KEYS} changes and {max_compare} comparisons");
             return Err(Error::rejected(Reason::TooManyOperations, why));
         }
-        if changes.is_empty() && schema.is_none() {
+        if changes.is_empty() && schemas.is_empty() {
             return Err(Error::invalid("the request changes neither a key nor a schema"));
         }
-        schema.as_ref().map_or(Ok(()), |schema| schema::check_shape(schema, self.limits()))?;
+        self.check_schema_changes(&schemas)?;
 
         // The memory of one operation also covers its condition, because neither has a result.
         let operations = compare.len() + changes.len();
@@ -79,8 +81,11 @@ impl Service {
         context.reservation.cover_body(validate::contents(&mut txn, operations, 0, self.limits())?)?;
         self.limit_result(&mut txn);
 
-        let command =
-            Command::Txn(txn).annotated(Annotation { schema, is_brief: true, ..validate::message(message)? });
+        let command = Command::Txn(txn).annotated(Annotation {
+            schemas,
+            is_brief: true,
+            ..validate::message(message)?
+        });
         let Reply { header, value } = if dry_run {
             self.rehearse(context, command).await?
         } else {
@@ -90,5 +95,21 @@ impl Service {
             return Err(self.refusal_error(refusal));
         }
         Ok(Reply { header, value: txn_effect(value)?.succeeded })
+    }
+
+    fn check_schema_changes(&self, schemas: &[Schema]) -> Result<(), Error> {
+        if schemas.len() > MAX_APPLIED_SCHEMAS {
+            let why = format!("the request may set or delete {MAX_APPLIED_SCHEMAS} schemas");
+            return Err(Error::rejected(Reason::TooManyOperations, why));
+        }
+        let mut prefixes = BTreeSet::new();
+        for schema in schemas {
+            schema::check_shape(schema, self.limits())?;
+            if !prefixes.insert(&schema.prefix) {
+                let prefix = quote(&schema.prefix);
+                return Err(Error::invalid(format!("the request changes the schema of {prefix} twice")));
+            }
+        }
+        Ok(())
     }
 }

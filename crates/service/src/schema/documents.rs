@@ -44,12 +44,13 @@ impl Validators {
         command: &Command,
         max_bytes: usize,
     ) -> Result<(), Error> {
-        let set = command.schema().and_then(|schema| after.schemas().get(&schema.prefix));
-        let written = after.schemas().written_by(command).into_iter().filter(|schema| Some(*schema) != set);
-        for schema in written.chain(set) {
+        let set: Vec<_> =
+            command.schemas().iter().filter_map(|schema| after.schemas().get(&schema.prefix)).collect();
+        let written = after.schemas().written_by(command).into_iter().filter(|schema| !set.contains(schema));
+        for schema in written.chain(set.iter().copied()) {
             let validator = self.compiled(schema)?;
             let is_changed = |folder: &[u8]| {
-                Some(schema) == set || !after.is_unchanged(&range(folder), view.keys.revision())
+                set.contains(&schema) || !after.is_unchanged(&range(folder), view.keys.revision())
             };
             let own = schema.prefix.as_bytes();
             for folder in [Ok(own)].into_iter().chain(folders(after, schema.overrides.as_bytes())) {

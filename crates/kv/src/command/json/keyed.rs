@@ -109,6 +109,10 @@ pub(super) struct Fields<'a> {
     message: Option<Box<str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     schema: Option<Box<Schema>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    schemas: Option<Box<[Schema]>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    if_schemas: Option<u64>,
     #[serde(default, skip_serializing_if = "is_default")]
     brief: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -214,9 +218,14 @@ impl<'a> Fields<'a> {
             }
             Command::Annotated(annotation, command) => {
                 self.set_command(command, raw);
-                let Annotation { message, schema, is_brief, check } = &**annotation;
+                let Annotation { message, schemas, if_schemas, is_brief, check } = &**annotation;
                 self.message = (!message.is_empty()).then(|| message.as_str().into());
-                self.schema = schema.clone().map(Box::new);
+                match &schemas[..] {
+                    [] => {}
+                    [schema] => self.schema = Some(Box::new(schema.clone())),
+                    several => self.schemas = Some(several.into()),
+                }
+                self.if_schemas = *if_schemas;
                 self.brief = *is_brief;
                 self.checked = check.map(Box::new);
             }
@@ -328,7 +337,8 @@ impl<'a> Fields<'a> {
         };
         let command = command.annotated(Annotation {
             message: self.message.take().unwrap_or_default().into(),
-            schema: self.schema.take().map(|schema| *schema),
+            schemas: self.take_schemas(),
+            if_schemas: self.if_schemas.take(),
             is_brief: take(&mut self.brief),
             check: self.checked.take().map(|check| *check),
         });
@@ -337,6 +347,13 @@ impl<'a> Fields<'a> {
         let command = with_user(command, self.user.take().map(Cow::into_owned))?;
         self.check_none_remains()?;
         Ok(command)
+    }
+
+    fn take_schemas(&mut self) -> Vec<Schema> {
+        match self.schema.take() {
+            Some(schema) => vec![*schema],
+            None => self.schemas.take_if(|several| several.len() > 1).unwrap_or_default().into(),
+        }
     }
 
     fn take_op(&mut self, rest: &mut &[u8]) -> Result<Op, CommandError> {

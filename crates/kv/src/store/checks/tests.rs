@@ -13,7 +13,7 @@ fn set(key: &'static str, value: &'static str) -> Command {
 
 fn set_schema(prefix: &str, overrides: &str, json: &str) -> Command {
     let schema = Schema { prefix: prefix.into(), overrides: overrides.into(), json: json.into() };
-    Command::Txn(Txn::default()).annotated(Annotation { schema: Some(schema), ..Annotation::default() })
+    Command::Txn(Txn::default()).annotated(Annotation { schemas: vec![schema], ..Annotation::default() })
 }
 
 fn checked(store: &Store, mut command: Command) -> Command {
