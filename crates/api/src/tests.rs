@@ -8,10 +8,12 @@ mod history;
 mod keys;
 mod lease;
 mod reasons;
+mod schema_history;
 mod schemas;
 mod stale_auth;
 mod ttl;
 mod txn;
+mod value_types;
 mod watch;
 
 use std::time::Duration;

@@ -65,9 +65,8 @@ pub use store::checks::Rehearsal;
 pub use store::cluster_state::{Publication, PublishedMember};
 pub use store::import::{Import, ImportedChange, ImportedPairs};
 pub use store::lines::{BlockCheck, StoreBlock, StoreCheck, StoreLines};
-pub use store::past::{
-    ChangePosition, KeyDiff, MAX_MERGED_REVISIONS, PastChange, PastSchemaChange, RangeCount, Replaced,
-};
+pub use store::past::{ChangePosition, KeyDiff, MAX_MERGED_REVISIONS, PastChange, RangeCount, Replaced};
+pub use store::past_schemas::{PastSchemaChange, SchemaRevert};
 pub use store::rebuild::{Rebuild, RebuildError};
 pub use tombstones::{MAX_TOMBSTONES, MAX_TOMBSTONES_BYTES};
 pub use watcher::position::Position;

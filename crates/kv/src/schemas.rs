@@ -47,11 +47,6 @@ impl Schema {
         self.prefixes().map(|prefix| KeyRange::prefix(&Bytes::copy_from_slice(prefix)))
     }
 
-    /// The keys of [`Self::prefix`], without the overrides.
-    pub fn range(&self) -> KeyRange {
-        KeyRange::prefix(&Bytes::copy_from_slice(self.prefix.as_bytes()))
-    }
-
     /// Returns the change that deletes the schema of a prefix.
     pub fn deletion(prefix: String) -> Self {
         Self { prefix, ..Self::default() }
@@ -163,6 +158,17 @@ impl Schemas {
         })
     }
 
+    /// Returns the prefix of the keys that are validated together with a key: that of its schema, or its folder among the
+    /// overrides.
+    pub fn document_of<'k>(&self, key: &'k [u8]) -> Option<&'k [u8]> {
+        let Schema { prefix, overrides, .. } = &**self.of_key(key)?;
+        if key.starts_with(prefix.as_bytes()) {
+            return Some(&key[..prefix.len()]);
+        }
+        let slash = key[overrides.len()..].iter().position(|byte| *byte == b'/')?;
+        Some(&key[..=overrides.len() + slash])
+    }
+
     /// Returns the schemas that have any key of a range. One may occur twice.
     pub fn within<'a>(&'a self, range: &'a KeyRange) -> impl Iterator<Item = &'a Arc<Schema>> {
         let later = self.by_prefix.range_from(Bound::Excluded(&range.start));
@@ -227,7 +233,7 @@ impl Schemas {
     }
 
     /// Whether a new schema would share keys with another, or its prefix with its overrides.
-    fn overlaps(&self, schema: &Schema) -> bool {
+    pub(crate) fn overlaps(&self, schema: &Schema) -> bool {
         let Schema { prefix, overrides, .. } = schema;
         let has_own_overrides =
             !overrides.is_empty() && (prefix.starts_with(overrides) || overrides.starts_with(prefix));
@@ -246,7 +252,7 @@ impl Schemas {
         }
     }
 
-    fn remove(&mut self, prefix: &str) {
+    pub(crate) fn remove(&mut self, prefix: &str) {
         let Some(schema) = self.own.remove(prefix.as_bytes()) else { return };
         for prefix in schema.prefixes() {
             self.by_prefix.remove(prefix);

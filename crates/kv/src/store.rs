@@ -19,6 +19,7 @@ pub(crate) mod lines;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod model;
 pub(crate) mod past;
+pub(crate) mod past_schemas;
 mod plan;
 mod quota;
 mod reads;

@@ -72,7 +72,7 @@ pub use coordination::key_ttl::{KeyTtl, ListedTtl};
 pub use coordination::lease::{LeaseInfo, LeaseStatus, Listed};
 pub use data::apply::{Apply, KeyChange};
 pub use data::browse::{Largest, Lock, LockClient, Matches, Tree, TreeQuery};
-pub use data::history::{Changes, ChangesPage, ChangesToken, Diff, DiffPage, Since};
+pub use data::history::{Changes, ChangesPage, ChangesToken, Diff, DiffPage, ListedChange, Since};
 pub use data::keys::{DeleteRange, RangeDeleted, WriteOptions};
 pub use data::page::PageLimit;
 pub use data::purge::Leftovers;

@@ -198,6 +198,7 @@ Examples:
   lograft history keep 1GiB                      set a fixed limit for the history
   lograft history -- keep                        the changes of a key named keep
 
+A prefix also has the changes of the schemas that lie within it.
 Times are in UTC. The user is \"-\" if auth was disabled, or if a lease expired.")]
 pub struct HistoryArgs {
     #[command(flatten)]
@@ -347,6 +348,7 @@ fn changes(args: &HistoryArgs) -> Result<(), Failure> {
         values: detail != Detail::None,
         user: args.user.clone().unwrap_or_default(),
         no_locks: args.no_locks,
+        schemas: true,
         ..Default::default()
     };
     if let Some(revision) = args.revision {

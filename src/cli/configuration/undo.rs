@@ -39,7 +39,8 @@ overwritten, because the history does not have its deadline. An undo never
 deletes a key with a TTL or a lease, and reverts the key of a granted lease
 only by its name. If history lacks a value that is needed, nothing is changed.
 A large undo takes several transactions; if it is interrupted, it prints the
-command that continues it.")]
+command that continues it. Schemas are reverted with their keys if their whole
+prefix is selected.")]
 pub struct UndoArgs {
     #[command(flatten)]
     pub selection: Selection,
@@ -177,16 +178,14 @@ fn check_skipped(args: &UndoArgs, report: &v1::UndoResponse) -> Result<(), Failu
 /// Describes the keys that were skipped because they changed after the period; `None` if there are none.
 fn describe_changed(args: &UndoArgs, report: &v1::UndoResponse) -> Option<String> {
     let changed: Vec<_> = report.keys.iter().filter(|key| key.action() == Action::SkipChanged).collect();
-    if changed.is_empty() {
-        return None;
-    }
-    let keys = render::count_keys(changed.len());
+    let keys = render::count_all(changed.iter().copied())?;
     let revision = report.to_revision;
     let mut message = format!("skipped {keys} that changed after revision {revision}");
     if !report.keys.iter().any(is_write) {
         let flags = format!("--from {}", report.from_revision);
         // Unlike --revision, --from needs a key or prefix.
         let command = match changed[..] {
+            [only] if only.schema => command_for(b"", only.raw_key(), &args.client, &flags),
             [only] => command_for(only.raw_key(), b"", &args.client, &flags),
             _ if args.selection.is_all() => command_for(b"KEY", b"", &args.client, &flags),
             _ => command(args, &flags),

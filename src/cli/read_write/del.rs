@@ -37,7 +37,7 @@ pub struct DelArgs {
     /// Key to delete
     #[arg(required_unless_present = "prefix")]
     pub key: Option<OsString>,
-    /// Delete all keys with this prefix, in atomic batches of up to 50,000
+    /// Delete all keys with this prefix, in atomic batches of up to 50,000 that divide no schema's prefix
     #[arg(long, conflicts_with = "if_mod_revision")]
     pub prefix: Option<Option<OsString>>,
     /// Delete only if the key's mod_revision equals REVISION

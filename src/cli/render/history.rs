@@ -6,8 +6,8 @@ use bytes::Bytes;
 use serde_json::json;
 use similar::TextDiff;
 
-use super::{Format, cell, id_text, line, number_table, table, visible};
-use lograft_client::v1;
+use super::{Format, cell, id_text, line, line_with, number_table, table, visible};
+use lograft_client::{ValueType, v1};
 use lograft_continuous_backup::format_time;
 
 /// After this time, the diff of one value is approximated: it is still correct, but may not be minimal.
@@ -42,6 +42,9 @@ impl ChangeLines {
         let row = |change: &v1::Change| {
             let is_first = std::mem::replace(&mut self.revision, change.revision) != change.revision;
             let mut detail = change_detail(change, self.detail);
+            if self.detail != Detail::Diff {
+                detail = type_diff(change.before.as_ref(), change.after.as_ref()) + &detail;
+            }
             if is_first && !change.message.is_empty() {
                 detail = format!("message: {}\n{detail}", visible(&change.message, ""));
             }
@@ -77,8 +80,7 @@ impl ChangeLines {
 pub fn changes(format: Format, answer: &v1::ChangesResponse, with_keys: bool, detail: Detail) -> String {
     match format {
         Format::Simple => ChangeLines::new(with_keys, detail).render(&answer.changes),
-        Format::Json if detail == Detail::None => line(&lograft_proto::json::changes_without_values(answer)),
-        Format::Json => line(answer),
+        Format::Json => changes_as_json(answer, detail),
         Format::Table if answer.changes.is_empty() => String::new(),
         Format::Table => {
             let detail_head = match detail {
@@ -102,6 +104,20 @@ pub fn changes(format: Format, answer: &v1::ChangesResponse, with_keys: bool, de
     }
 }
 
+/// Schemas have their own list, so that a script can take each of the `changes` for that of a key.
+fn changes_as_json(answer: &v1::ChangesResponse, detail: Detail) -> String {
+    let (schemas, changes): (Vec<_>, _) =
+        answer.changes.iter().cloned().partition(|change| change.schema.is_some());
+    let keys = v1::ChangesResponse { changes, next_page_token: answer.next_page_token.clone(), ..*answer };
+    let without_values = lograft_proto::json::changes_without_values(&keys);
+    match (detail, schemas.is_empty()) {
+        (Detail::None, true) => line(&without_values),
+        (Detail::None, false) => line_with(&without_values, json!({"schema_changes": schemas})),
+        (Detail::Value | Detail::Diff, true) => line(&keys),
+        (Detail::Value | Detail::Diff, false) => line_with(&keys, json!({"schema_changes": schemas})),
+    }
+}
+
 fn change_head(with_keys: bool) -> Vec<&'static str> {
     ["REVISION", "TIME", "USER", "ACTION", "SIZE", "LEASE"]
         .into_iter()
@@ -122,12 +138,35 @@ fn change_row(change: &v1::Change, with_keys: bool) -> Vec<String> {
         Some(change.revision.to_string()),
         (change.time_ms > 0).then(|| format_time(change.time_ms)),
         (!change.user.is_empty()).then(|| visible(&change.user, "")),
-        Some(action.to_owned()),
+        Some(change.schema.as_ref().map_or(action, schema_action).to_owned()),
         after.map(|after| after.size_bytes.to_string()),
         leased.filter(|version| version.lease != 0).map(|version| id_text(version.lease)),
     ];
     let cells = cells.into_iter().map(|cell| cell.unwrap_or_else(|| "-".to_owned()));
-    cells.chain(with_keys.then(|| cell(change.raw_key()))).collect()
+    let name = change.schema.as_ref().map_or(change.raw_key(), |schema| schema.prefix.as_bytes());
+    cells.chain(with_keys.then(|| cell(name))).collect()
+}
+
+fn schema_action(change: &v1::SchemaChange) -> &'static str {
+    if change.after.is_some() { "schema set" } else { "schema del" }
+}
+
+fn schema_detail(change: &v1::SchemaChange, detail: Detail) -> String {
+    let sides = [&change.before, &change.after];
+    let [old, new] = sides.map(|side| side.as_ref().map_or("", |schema| &schema.json));
+    let overrides = sides.map(|side| side.as_ref().map_or("", |schema| &schema.overrides));
+    let mut lines = String::new();
+    if detail == Detail::Diff && overrides[0] != overrides[1] {
+        let [old, new] = overrides.map(|prefix| if prefix.is_empty() { "none" } else { prefix });
+        lines = format!("overrides: {old} -> {new}\n");
+    }
+    match detail {
+        Detail::None => lines,
+        Detail::Value | Detail::Diff if change.json_compacted => lines + "(compacted schema)",
+        Detail::Value => lines + new,
+        Detail::Diff if old == new => lines + "schema: unchanged\n",
+        Detail::Diff => lines + &hunks(old, new),
+    }
 }
 
 fn action(before: Option<&v1::KeyVersion>, after: Option<&v1::KeyVersion>) -> &'static str {
@@ -139,6 +178,9 @@ fn action(before: Option<&v1::KeyVersion>, after: Option<&v1::KeyVersion>) -> &'
 }
 
 fn change_detail(change: &v1::Change, detail: Detail) -> String {
+    if let Some(schema) = &change.schema {
+        return schema_detail(schema, detail);
+    }
     match (detail, &change.after) {
         (Detail::None, _) | (Detail::Value, None) => String::new(),
         (Detail::Value, Some(after)) => match text(after) {
@@ -199,7 +241,8 @@ pub fn text_or_bytes(bytes: &[u8]) -> (String, Bytes) {
     )
 }
 
-/// Describes how two versions of a key differ: the lease, then text values as hunks and other values by their sizes.
+/// Describes how two versions of a key differ: the lease and the type, then text values as hunks and other values by
+/// their sizes.
 pub fn key_diff(before: Option<&v1::KeyVersion>, after: Option<&v1::KeyVersion>) -> String {
     let leases = [before, after].map(|version| version.map_or(0, |version| version.lease));
     let mut lines = String::new();
@@ -207,6 +250,7 @@ pub fn key_diff(before: Option<&v1::KeyVersion>, after: Option<&v1::KeyVersion>)
         let [old, new] = leases.map(|lease| if lease == 0 { "none".to_owned() } else { id_text(lease) });
         lines += &format!("lease: {old} -> {new}\n");
     }
+    lines += &type_diff(before, after);
     let is_same = before.zip(after).is_some_and(|(old, new)| {
         !old.value_compacted && !new.value_compacted && old.raw_value() == new.raw_value()
     });
@@ -216,6 +260,17 @@ pub fn key_diff(before: Option<&v1::KeyVersion>, after: Option<&v1::KeyVersion>)
         _ => format!("value: {} -> {}\n", describe(before), describe(after)),
     };
     lines
+}
+
+/// Returns a line if a key that existed has another type now. A type that a plain write has kept is the same.
+fn type_diff(before: Option<&v1::KeyVersion>, after: Option<&v1::KeyVersion>) -> String {
+    let Some((before, after)) = before.zip(after) else { return String::new() };
+    let [old, new] = [before, after].map(|version| version.r#type.parse::<ValueType>().unwrap_or_default());
+    if old.is_like(new) {
+        return String::new();
+    }
+    let note = if old.kind() == new.kind() { " (a slash in the key has another meaning)" } else { "" };
+    format!("type: {old} -> {new}{note}\n")
 }
 
 /// The hunks of a unified diff.
@@ -324,6 +379,37 @@ mod tests {
         assert_eq!(key_diff(None, Some(&version(b""))), "value: absent -> text, 0 B\n");
         let leased = v1::KeyVersion { lease: 7, ..version(b"a") };
         assert_eq!(key_diff(Some(&version(b"a")), Some(&leased)), "lease: none -> 7\nvalue: unchanged\n");
+    }
+
+    #[test]
+    fn a_change_of_the_type_alone_is_shown() {
+        let typed = |value_type: &str| v1::KeyVersion { r#type: value_type.to_owned(), ..version(b"1") };
+        for (old, new, line) in [
+            ("", "number", "type: none -> number\n"),
+            ("number", "number?", ""),
+            ("text", "text:n", "type: text -> text:n (a slash in the key has another meaning)\n"),
+        ] {
+            assert_eq!(key_diff(Some(&typed(old)), Some(&typed(new))), format!("{line}value: unchanged\n"));
+        }
+    }
+
+    #[test]
+    fn the_change_of_a_schema_never_looks_like_that_of_a_key() {
+        let before =
+            Some(v1::Schema { prefix: "app/".into(), json: "{}".into(), overrides: "hosts/".into() });
+        let schema = Some(v1::SchemaChange { prefix: "app/".into(), before, ..Default::default() });
+        let change = v1::Change { revision: 7, message: "why".into(), schema, ..Default::default() };
+        let answer = v1::ChangesResponse { changes: vec![change], ..Default::default() };
+        let text = changes(Format::Simple, &answer, true, Detail::Diff);
+        let expected = "schema del  -     -      app/\n    message: why\n    overrides: hosts/ -> none\n    @@ -1 +0,0 @@\n    -{}\n";
+        assert!(text.ends_with(expected), "{text}");
+
+        let json: serde_json::Value =
+            serde_json::from_str(&changes(Format::Json, &answer, true, Detail::None)).unwrap();
+        assert_eq!(
+            (&json["changes"], &json["schema_changes"][0]["schema"]["prefix"]),
+            (&json!([]), &json!("app/"))
+        );
     }
 
     #[test]

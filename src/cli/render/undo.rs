@@ -23,6 +23,18 @@ pub fn count_keys(count: usize) -> String {
     format!("{count} {}", if count == 1 { "key" } else { "keys" })
 }
 
+/// Formats the number of keys and schemas: "2 keys and 1 schema"; `None` if there are none.
+pub fn count_all<'a>(all: impl Iterator<Item = &'a v1::UndoKey>) -> Option<String> {
+    let (schemas, keys): (Vec<&v1::UndoKey>, _) = all.partition(|key| key.schema);
+    let schemas_text = format!("{} {}", schemas.len(), if schemas.len() == 1 { "schema" } else { "schemas" });
+    match (keys.len(), schemas.len()) {
+        (0, 0) => None,
+        (keys, 0) => Some(count_keys(keys)),
+        (0, _) => Some(schemas_text),
+        (keys, _) => Some(format!("{} and {schemas_text}", count_keys(keys))),
+    }
+}
+
 /// Renders a plan: at most `max_keys` of its keys, then a summary. JSON always has all keys.
 pub fn plan(format: Format, plan: &v1::UndoResponse, max_keys: usize) -> String {
     if format == Format::Json {
@@ -95,8 +107,8 @@ fn nothing_to_undo(report: &v1::UndoResponse) -> String {
 /// Counts the keys of each action: "2 keys created, 1 key deleted".
 fn counts(report: &v1::UndoResponse, label: fn(Action) -> &'static str) -> String {
     let counts = ACTIONS.into_iter().filter_map(|action| {
-        let count = report.keys.iter().filter(|key| key.action() == action).count();
-        (count > 0).then(|| format!("{} {}", count_keys(count), label(action)))
+        let count = count_all(report.keys.iter().filter(|key| key.action() == action))?;
+        Some(format!("{count} {}", label(action)))
     });
     let counts: Vec<_> = counts.collect();
     if counts.is_empty() { "no keys reported".to_owned() } else { counts.join(", ") }
@@ -115,7 +127,8 @@ fn keys<'a>(format: Format, keys: impl Iterator<Item = &'a v1::UndoKey>) -> Stri
             }
             Action::SkipLeaseExpired => ("skip", "has or had a lease".to_owned()),
         };
-        [action.to_owned(), cell(key.raw_key()), note]
+        let kind = if key.schema { "the schema of " } else { "" };
+        [action.to_owned(), format!("{kind}{}", cell(key.raw_key())), note]
     });
     let rows: Vec<_> = rows.collect();
     if format == Format::Table && !rows.is_empty() {

@@ -180,11 +180,15 @@ pub(super) const TREE: Operation =
 pub(super) const SEARCH: Operation = json("search", "Find keys by a part of their name", "SearchResponse")
     .request("SearchRequest", &["text", "prefix", "start_after", "limit", "serializable"]);
 
-pub(super) const CHANGES: Operation =
-    json("listChanges", "List past changes, newest first", "ChangesResponse").request(
-        "ChangesRequest",
-        selection!("limit", "values", "page_token", "user", "no_locks", "serializable", "large_page"),
-    );
+pub(super) const CHANGES: Operation = json(
+    "listChanges",
+    "List past changes, newest first",
+    "ChangesResponse",
+)
+.request(
+    "ChangesRequest",
+    selection!("limit", "values", "page_token", "user", "no_locks", "schemas", "serializable", "large_page"),
+);
 
 pub(super) const HISTORY_STATUS: Operation =
     json("getHistoryStatus", "Show the size and extent of the history", "HistoryStatusResponse")

@@ -79,7 +79,7 @@ async fn a_schema_is_set_only_if_the_existing_keys_fit() {
 
     apply(&api, set_schema(&[("app/port", "80")])).await.unwrap();
     assert_eq!(schema_count(&api).await, 1);
-    let undo = v1::UndoRequest { revision: 3, ..Default::default() };
+    let undo = v1::UndoRequest { key: "app/port".to_owned(), revision: 3, ..Default::default() };
     let mut responses = api.undo(undo).await.unwrap();
     next(&mut responses).await.unwrap();
     assert_eq!(reason(next(&mut responses).await), Reason::SchemaViolation);

@@ -2,10 +2,13 @@
 
 use bytes::Bytes;
 use futures_util::stream::{BoxStream, StreamExt, TryStreamExt};
-use lograft_kv::{KeyDiff, KeyRange, Metadata, PastChange, Usage, Version};
+use lograft_kv::{
+    Author, ChangePosition, KeyDiff, KeyRange, Metadata, PastChange, PastSchemaChange, Schema, Usage, Version,
+};
 use lograft_proto::v1;
 use lograft_service::{
-    Changes, ChangesToken, Diff, Error, PageLimit, Reply, Since, Undo, UndoAction, UndoKey, UndoProgress,
+    Changes, ChangesToken, Diff, Error, ListedChange, PageLimit, Reply, Since, Undo, UndoAction, UndoKey,
+    UndoProgress,
 };
 use lograft_types::Revision;
 
@@ -29,6 +32,7 @@ impl Call {
             token: page_token(&list.page_token)?,
             user: Some(list.user).filter(|user| !user.is_empty()),
             no_locks: list.no_locks,
+            schemas: list.schemas,
         };
         let Reply { header: reply_header, value: page } =
             self.service().changes(&self.context, request, consistency(list.serializable)).await?;
@@ -164,18 +168,51 @@ fn page_token(text: &str) -> Result<Option<ChangesToken>, Error> {
     (!text.is_empty()).then(|| ChangesToken::parse(text).ok_or_else(invalid)).transpose()
 }
 
-fn change(change: &PastChange, with_values: bool) -> v1::Change {
+fn change(change: &ListedChange, with_values: bool) -> v1::Change {
+    match change {
+        ListedChange::Key(past) => key_change(past, with_values),
+        ListedChange::Schema(past) => schema_change(past, with_values),
+    }
+}
+
+/// Returns the fields that all changes of a revision share.
+fn revision_fields(position: ChangePosition, author: &Author, message: Option<&str>) -> v1::Change {
+    v1::Change {
+        revision: position.revision.get(),
+        time_ms: author.time_ms,
+        user: author.user.as_deref().unwrap_or_default().to_owned(),
+        message: message.unwrap_or_default().to_owned(),
+        ..Default::default()
+    }
+}
+
+fn schema_change(past: &PastSchemaChange, with_json: bool) -> v1::Change {
+    let convert = |schema: &Schema| v1::Schema {
+        prefix: schema.prefix.clone(),
+        overrides: schema.overrides.clone(),
+        json: if with_json { schema.json.clone() } else { String::new() },
+    };
+    let schema = v1::SchemaChange {
+        prefix: past.change.prefix().to_owned(),
+        before: past.change.before.as_deref().map(convert),
+        after: past.change.after.as_deref().map(convert),
+        json_compacted: past.change.is_dropped(),
+    };
+    v1::Change {
+        schema: Some(schema),
+        ..revision_fields(past.position, &past.author, past.message.as_deref())
+    }
+}
+
+fn key_change(change: &PastChange, with_values: bool) -> v1::Change {
     let v1::KeyDiff { key, key_bytes, before, after } = key_diff(&change.diff, with_values);
     v1::Change {
-        revision: change.position.revision.get(),
-        time_ms: change.author.time_ms,
-        user: change.author.user.as_deref().unwrap_or_default().to_owned(),
         after,
         before,
         key,
         key_bytes,
         cause: delete_cause(change.cause),
-        message: change.message.as_deref().unwrap_or_default().to_owned(),
+        ..revision_fields(change.position, &change.author, change.message.as_deref())
     }
 }
 
@@ -230,5 +267,12 @@ fn undo_key(undone: &UndoKey) -> v1::UndoKey {
     let (key, key_bytes) = text_or_bytes(&undone.key);
     // This is not an action of its own, because a client reads an action that it does not know as CREATE.
     let deadline_lost = undone.action == UndoAction::SkipDeadlineLost;
-    v1::UndoKey { key, key_bytes, action: action.into(), size_bytes: undone.size_bytes, deadline_lost }
+    v1::UndoKey {
+        key,
+        key_bytes,
+        action: action.into(),
+        size_bytes: undone.size_bytes,
+        deadline_lost,
+        schema: undone.is_schema,
+    }
 }

@@ -141,8 +141,8 @@ pub struct Undo {
     stream: Option<(usize, Responses)>,
     /// How many keys the open stream has yet to report; `None` before its first response.
     keys_left: Option<u64>,
-    /// The keys reported so far. A resumed stream reports skipped keys again.
-    reported: BTreeSet<Vec<u8>>,
+    /// The keys reported so far, and whether each stands for a schema. A resumed stream reports skipped keys again.
+    reported: BTreeSet<(Vec<u8>, bool)>,
     /// Limits the retries since a key was last reported.
     backoff: Option<Backoff>,
 }
@@ -209,7 +209,7 @@ impl Undo {
         }
         let keys_left = self.keys_left.unwrap_or(response.total_keys);
         self.keys_left = Some(keys_left.saturating_sub(response.keys.len() as u64));
-        response.keys.retain(|key| self.reported.insert(key.raw_key().to_vec()));
+        response.keys.retain(|key| self.reported.insert((key.raw_key().to_vec(), key.schema)));
         if !response.keys.is_empty() {
             self.backoff = None;
         }

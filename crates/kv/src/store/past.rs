@@ -40,19 +40,6 @@ pub struct PastChange {
     pub cause: Option<DeleteCause>,
 }
 
-/// One change of a schema, as the history lists it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PastSchemaChange {
-    /// The revision of the change, and its position, which follows those of the revision's keys.
-    pub position: ChangePosition,
-    /// Who made the change, and when.
-    pub author: Author,
-    /// What the author has said about the revision.
-    pub message: Option<Arc<str>>,
-    /// The schema before and after the change.
-    pub change: SchemaChange,
-}
-
 /// The position of a change in the history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ChangePosition {
@@ -459,32 +446,6 @@ impl Store {
             });
             // What an archived change wrote is unknown if the key's next change is missing.
             changes.filter(move |change| change.is_ok() || revision > floor)
-        })
-    }
-
-    /// Like [`Self::changes`], for the schemas whose whole prefix lies in the range. Scans the history.
-    ///
-    /// Nothing reveals a change of a schema that was evicted.
-    pub fn schema_changes<'a>(
-        &'a self,
-        range: &'a KeyRange,
-        from: Revision,
-        end: ChangePosition,
-    ) -> impl Iterator<Item = PastSchemaChange> {
-        // One key is not a prefix, so its history needs no scan.
-        let from = if range.key().is_some() { from.max(end.revision) } else { from };
-        let logged = self.history.between(from, end.revision).rev();
-        logged.chain(self.history.archived(from, end.revision)).flat_map(move |(revision, changeset)| {
-            let ops = changeset.records().len() as u32..changeset.len() as u32;
-            ops.zip(changeset.schemas()).rev().filter_map(move |(op, change)| {
-                let position = ChangePosition { revision, op };
-                (position < end && range.encloses(&change.range())).then(|| PastSchemaChange {
-                    position,
-                    author: changeset.author.clone(),
-                    message: changeset.message().cloned(),
-                    change: change.clone(),
-                })
-            })
         })
     }
 

@@ -2,6 +2,7 @@ mod capacity;
 mod eviction;
 mod history;
 mod ttl;
+mod types;
 
 use bytes::Bytes;
 use proptest::prelude::*;

@@ -6,9 +6,10 @@
 use std::fmt;
 
 use bytes::Bytes;
+use itertools::Itertools;
 use lograft_kv::{
-    ChangePosition, Command, Compacted, HistoryStatus, KeyDiff, KeyRange, KeyValue, Page, PastChange,
-    Selection, Usage,
+    Author, ChangePosition, Command, Compacted, HistoryStatus, KeyDiff, KeyRange, KeyValue, Page, PastChange,
+    PastSchemaChange, Schema, Selection, Usage,
 };
 use lograft_node::config::limits::{MAX_LARGE_PAGE_CHANGES, MAX_LIST_BYTES, MIN_HISTORY_BYTES};
 use lograft_node::{Consistency, Header, WriteBlocker};
@@ -62,6 +63,17 @@ pub struct Changes {
     pub user: Option<String>,
     /// Omit the keys of locks and elections.
     pub no_locks: bool,
+    /// Also list the changes of the schemas whose whole prefix lies in the range.
+    pub schemas: bool,
+}
+
+/// One item in a list of changes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ListedChange {
+    /// The change of a key.
+    Key(PastChange),
+    /// The change of a schema.
+    Schema(PastSchemaChange),
 }
 
 /// The position at which a list of changes continues. Its text form is valid on every node.
@@ -77,7 +89,7 @@ pub struct ChangesToken {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChangesPage {
     /// The changes, newest first.
-    pub changes: Vec<PastChange>,
+    pub changes: Vec<ListedChange>,
     /// Where the next page starts, if more changes follow.
     pub next: Option<ChangesToken>,
     /// On the last page of a period without a start: the range may have had changes up to this revision that were
@@ -115,6 +127,29 @@ pub struct DiffPage {
     pub to: Revision,
     /// An upper bound on the encoded size of the page, in bytes.
     pub size_bytes: usize,
+}
+
+impl ListedChange {
+    const fn position(&self) -> ChangePosition {
+        match self {
+            Self::Key(change) => change.position,
+            Self::Schema(change) => change.position,
+        }
+    }
+
+    fn size_bytes(&self, with_values: bool) -> usize {
+        let schema_bytes =
+            |schema: &Schema| schema.size_bytes() - if with_values { 0 } else { schema.json.len() };
+        let (message, size_bytes) = match self {
+            Self::Key(past) => (&past.message, diff_bytes(&past.diff, with_values)),
+            Self::Schema(past) => (&past.message, past.change.sides().map(|side| schema_bytes(side)).sum()),
+        };
+        message.as_deref().map_or(0, str::len) + size_bytes
+    }
+}
+
+fn diff_bytes(diff: &KeyDiff, with_values: bool) -> usize {
+    if with_values { diff.size_bytes() } else { diff.key.len() }
 }
 
 impl ChangesToken {
@@ -294,7 +329,7 @@ impl Service {
         request: Changes,
         consistency: Consistency,
     ) -> Result<Reply<ChangesPage>, Error> {
-        let Changes { range, since, to, limit, values, token, user, no_locks } = request;
+        let Changes { range, since, to, limit, values, token, user, no_locks, schemas } = request;
         validate::range(&range, self.limits())?;
         limit.validate("keys")?;
         let mut view = self.scan(context, Permission::Read(&range), consistency).await?;
@@ -310,14 +345,16 @@ impl Service {
         };
         view.narrow(from, end.revision);
         let reserved = self.reserve_page(context, limit, SMALL_DIFF_BYTES);
-        let size = PageSize { limit: reserved.max_items, values };
+        let size = PageSize { limit: reserved.max_items };
         let read = move |store: &Keys, range: &KeyRange| {
             let is_complete = || store.lists_changes_after(range, from.max(Revision::EMPTY_STORE));
             if from.get() > 0 && !is_complete() {
                 return Err(Compacted);
             }
+            let is_other =
+                |author: &Author| user.as_deref().is_some_and(|user| author.user.as_deref() != Some(user));
             let is_omitted = |PastChange { author, diff, .. }: &PastChange| {
-                user.as_deref().is_some_and(|user| author.user.as_deref() != Some(user))
+                is_other(author)
                     || no_locks
                         && diff
                             .before
@@ -327,9 +364,24 @@ impl Service {
             };
             let selected =
                 store.changes(range, from, end).filter(|change| !change.as_ref().is_ok_and(is_omitted));
-            let (changes, more, size_bytes) =
-                size.fill(selected, |change| (&change.diff, change.message.as_deref().map_or(0, str::len)))?;
-            let next = changes.last().filter(|_| more).map(|last| ChangesToken { from, end: last.position });
+            let item_bytes = |change: &ListedChange| change.size_bytes(values);
+            let (mut changes, mut more, mut size_bytes) =
+                size.fill(selected.map(|change| change.map(ListedChange::Key)), item_bytes)?;
+            if schemas {
+                // Changes of schemas are rare. A search for the next one could scan the whole history for each page.
+                let oldest = changes.last().filter(|_| more).map(|last| last.position().revision);
+                let from = oldest.map_or(from, |oldest| Revision::new(oldest.get() - 1));
+                let found = store.schema_changes(range, from, end).filter(|change| !is_other(&change.author));
+                let merged = changes.into_iter().merge_by(found.map(ListedChange::Schema), |one, other| {
+                    one.position() > other.position()
+                });
+                let is_full;
+                (changes, is_full, size_bytes) = size.fill(merged.map(Ok), item_bytes)?;
+                more |= is_full;
+            }
+
+            let next =
+                changes.last().filter(|_| more).map(|last| ChangesToken { from, end: last.position() });
             let is_cut = !more && from.get() == 0 && !is_complete();
             let compacted_through = is_cut.then(|| store.history_status().floor);
             Ok(ChangesPage { changes, next, compacted_through, size_bytes })
@@ -338,7 +390,7 @@ impl Service {
         view.reply_with_page(context, reserved, page.size_bytes, page).await
     }
 
-    /// Lists one page of the keys whose value or lease differs between two revisions.
+    /// Lists one page of the keys whose value, lease or type differs between two revisions.
     ///
     /// # Errors
     /// Fails if the request is invalid, permission is denied, no leader responds in time, or the history lacks
@@ -356,11 +408,11 @@ impl Service {
         let (from, to) = view.period(context, since, to).await?;
         view.narrow(from, to);
         let reserved = self.reserve_page(context, limit, SMALL_DIFF_BYTES);
-        let size = PageSize { limit: reserved.max_items, values: !keys_only };
+        let size = PageSize { limit: reserved.max_items };
         let read = move |store: &Keys, range: &KeyRange| {
             let differing =
                 store.diff(range, from, to)?.filter(|diff| !diff.as_ref().is_ok_and(KeyDiff::is_unchanged));
-            let (diffs, more, size_bytes) = size.fill(differing, |diff| (diff, 0))?;
+            let (diffs, more, size_bytes) = size.fill(differing, |diff| diff_bytes(diff, !keys_only))?;
             let is_complete = keys_only || !diffs.iter().any(KeyDiff::lacks_value);
             is_complete.then_some(DiffPage { diffs, more, from, to, size_bytes }).ok_or(Compacted)
         };
@@ -452,8 +504,6 @@ impl Service {
 #[derive(Clone, Copy, Debug)]
 struct PageSize {
     limit: usize,
-    /// Whether values count.
-    values: bool,
 }
 
 impl PageSize {
@@ -461,16 +511,13 @@ impl PageSize {
     fn fill<T>(
         self,
         items: impl Iterator<Item = Result<T, Compacted>>,
-        parts: impl Fn(&T) -> (&KeyDiff, usize),
+        item_bytes: impl Fn(&T) -> usize,
     ) -> Result<(Vec<T>, bool, usize), Compacted> {
         let mut page = Vec::new();
         let mut size_bytes = 0;
         for item in items {
             let item = item?;
-            let (diff, message_bytes) = parts(&item);
-            let bytes = DIFF_OVERHEAD_BYTES
-                + message_bytes
-                + if self.values { diff.size_bytes() } else { diff.key.len() };
+            let bytes = DIFF_OVERHEAD_BYTES + item_bytes(&item);
             if page.len() == self.limit || !page.is_empty() && size_bytes + bytes > MAX_LIST_BYTES {
                 return Ok((page, true, size_bytes));
             }

@@ -3,7 +3,10 @@
 //! The plan is computed from one view of the store, which the stream holds for as long as its client keeps reading. So
 //! the undo's own writes cannot evict values that it still needs. After a pause, it continues from the history. The
 //! plan is not held in memory: it is checked as a whole before the first write, and then computed again one transaction
-//! at a time.
+//! at a time. Only the steps for schemas are computed once.
+
+mod groups;
+mod plan;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,13 +16,11 @@ use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use lograft_admission::tenants::PoolPermit;
 use lograft_kv::{
-    Annotation, Attachment, Command, Compacted, Compare, CompareTarget, DeleteCause, Effect, KeyDiff,
-    KeyRange, Op, OpEffect, Operand, Ordering, Privilege, Replaced, StoredValue, Txn, Usage, Version,
+    Annotation, Attachment, Command, Compacted, Effect, KeyRange, OpEffect, Schema, SchemaChange, Txn,
+    containing,
 };
-use lograft_node::config::limits::MIB;
 use lograft_node::{Consistency, Header};
-use lograft_types::lock_key::lock_name;
-use lograft_types::{LeaseId, MAX_APPLIED_KEYS, Reason, Revision, ValueType};
+use lograft_types::{Reason, Revision};
 use tokio::time::sleep;
 
 use crate::access::authorizer::Permission;
@@ -30,15 +31,17 @@ use crate::node_client::view::keys::Keys;
 use crate::stream::StreamPermission;
 use crate::stream::parked::Parked;
 use crate::{Error, RequestContext, Service, WriteOutcome, validate};
-
-/// An undo up to this size is one transaction, so that it reverts what one request can write. The keys count twice.
-const ATOMIC: TxnSize = TxnSize { writes: MAX_APPLIED_KEYS, bytes: 2 * MIB };
-
-/// The transactions of a larger undo. Applying one takes a few milliseconds. A single larger pair is written alone.
-const BATCH: TxnSize = TxnSize { writes: 1000, bytes: MIB };
+use groups::Group;
+use plan::{Plan, Step, Summary};
 
 /// How often an undo responds while it waits for a rate limit. Clients give up on a silent stream.
 const WAITING_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The cost of searching one revision for changes of schemas, as an equivalent number of bytes to process.
+const REVISION_BYTES: usize = 64;
+
+/// How many skipped schemas one response reports.
+const SKIPPED_SCHEMAS: usize = 1000;
 
 /// How many undos one user or client address may run at a time. Each keeps a view of the store in memory.
 pub(crate) const UNDOS_PER_TENANT: usize = 8;
@@ -68,7 +71,7 @@ pub struct UndoProgress {
     pub from: Revision,
     /// The last revision that is reverted.
     pub to: Revision,
-    /// The number of keys that all responses together report.
+    /// The number of keys and schemas that all responses together report.
     pub total_keys: u64,
     /// Whether all writes fit into one transaction.
     pub is_atomic: bool,
@@ -80,7 +83,7 @@ pub struct UndoProgress {
     pub keys: Vec<UndoKey>,
 }
 
-/// What an undo does with one key.
+/// What an undo does with one key or schema.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UndoKey {
     /// The key.
@@ -89,6 +92,8 @@ pub struct UndoKey {
     pub action: UndoAction,
     /// The length of the earlier value in bytes; 0 if the key did not exist.
     pub size_bytes: u64,
+    /// Whether this is about the schema of the prefix `key`.
+    pub is_schema: bool,
 }
 
 /// An action of an undo.
@@ -110,248 +115,38 @@ pub enum UndoAction {
     SkipDeadlineLost,
 }
 
-/// The period of an undo, and the user who runs it.
-#[derive(Clone, Debug)]
-struct Plan {
-    from: Revision,
-    to: Revision,
-    user: Option<Arc<str>>,
-    /// Whether the request names one key. Otherwise the keys of granted leases, such as locks, are left to their holders.
-    is_single_key: bool,
-    /// Whether the history has gaps after the period, so that only the period's own records are read.
-    reads_period_only: bool,
+/// One part of an undo, which ends before the next begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Pass {
+    /// Deletes the keys outside all groups.
+    Delete,
+    /// Reverts the [`Group`]s.
+    Groups,
+    /// Restores and creates the keys outside all groups.
+    Write,
+    /// Reports the schemas that are left alone.
+    SkippedSchemas,
+    /// Reports the keys that are left alone.
+    SkippedKeys,
 }
 
-/// One key of a plan.
-#[derive(Debug)]
-struct Step {
-    report: UndoKey,
-    /// The value to restore; `None` if the key is deleted or left alone.
-    value: Option<StoredValue>,
-    /// The lease to restore it with.
-    lease: Attachment,
-    /// The type to restore it with; `None` if a plain write gives it that, as it always does below level 7.
-    value_type: Option<ValueType>,
-    /// The key's mod_revision in the view; 0 if it does not exist there.
-    expected: Revision,
-}
+impl Pass {
+    /// The passes of an undo that fits into one transaction, whose whole range is one group.
+    const ATOMIC: &[Self] = &[Self::Groups, Self::SkippedSchemas, Self::SkippedKeys];
 
-/// The summary of a plan.
-#[derive(Debug, Default)]
-struct Summary {
-    total_keys: u64,
-    /// The actions that occur.
-    actions: Vec<UndoAction>,
-    /// Whether the writes need several transactions.
-    is_split: bool,
-    /// The keys that are deleted or overwritten.
-    replaced: Usage,
-    /// The first of them, which stands for their prefix.
-    first_replaced: Option<Bytes>,
-    /// The first key that the user may not write. The other fields then cover only the keys before it.
-    forbidden: Option<Bytes>,
-}
+    /// The passes of a larger undo. Deleting first frees quota for the keys that it creates.
+    const ALL: &[Self] = &[Self::Delete, Self::Groups, Self::Write, Self::SkippedSchemas, Self::SkippedKeys];
 
-/// The actions that one pass over the range carries out.
-type Pass = &'static [UndoAction];
-
-const SKIPS: Pass = &[UndoAction::SkipChanged, UndoAction::SkipLeased, UndoAction::SkipDeadlineLost];
-
-/// The passes of an undo that fits into one transaction.
-const ATOMIC_PASSES: &[Pass] = &[&[UndoAction::Delete, UndoAction::Restore, UndoAction::Create], SKIPS];
-
-/// The passes of a larger undo. Deleting first frees quota for the keys that it creates.
-const PASSES: &[Pass] = &[&[UndoAction::Delete], &[UndoAction::Restore, UndoAction::Create], SKIPS];
-
-/// The size of a transaction so far.
-#[derive(Clone, Copy, Debug, Default)]
-struct TxnSize {
-    writes: usize,
-    bytes: usize,
-}
-
-impl Plan {
-    /// Returns a step for each key that the period changed and that does not have its earlier state, in key order.
-    fn steps<'a>(
-        &'a self,
-        store: &'a Keys,
-        range: &KeyRange,
-    ) -> Result<impl Iterator<Item = Result<Step, Compacted>> + use<'a>, Compacted> {
-        let replaced: Box<dyn Iterator<Item = Result<Replaced, Compacted>>> = if self.reads_period_only {
-            Box::new(store.replaced(range, self.from, self.to)?.map(Ok))
-        } else {
-            let diffs = store.diff(range, self.from, self.to)?;
-            let changed = diffs.filter(|diff| !diff.as_ref().is_ok_and(KeyDiff::is_unchanged));
-            Box::new(changed.map(|diff| {
-                let KeyDiff { key, before, .. } = diff?;
-                Ok(Replaced { is_changed_since: store.last_changed(&key) > self.to, key, before })
-            }))
-        };
-        Ok(replaced
-            .filter_map(|replaced| replaced.and_then(|replaced| self.step(store, replaced)).transpose()))
-    }
-
-    fn step(&self, store: &Keys, replaced: Replaced) -> Result<Option<Step>, Compacted> {
-        let Replaced { key, before, is_changed_since } = replaced;
-        let now = store.get_at(&key, store.revision())?;
-        let expected = now.as_ref().map_or(Revision::new(0), |now| now.mod_revision);
-        let remaining = KeyDiff { key, before, after: now.map(Version::Retained) };
-        if remaining.is_unchanged() {
-            return Ok(None);
-        }
-        let action = match (self.lease_obstacle(store, &remaining), &remaining.before, &remaining.after) {
-            (Some(skip), ..) => skip,
-            _ if is_changed_since => UndoAction::SkipChanged,
-            (None, None, _) => UndoAction::Delete,
-            (None, Some(_), None) => UndoAction::Create,
-            (None, Some(_), Some(_)) => UndoAction::Restore,
-        };
-        let KeyDiff { key, before, after } = remaining;
-        let metadata = before.as_ref().map(Version::metadata);
-        let inherited = after.map_or(ValueType::NONE, |now| now.metadata().value_type.inherited());
-        let value_type = metadata.map(|earlier| earlier.value_type).filter(|earlier| *earlier != inherited);
-        let lease = match metadata.map_or(LeaseId::NONE, |earlier| earlier.lease) {
-            LeaseId::NONE => Attachment::None,
-            // Keeping a key's own TTL needs no permission for its lease, which may be another user's.
-            lease if store.lease(lease).is_some_and(|lease| lease.is_key_ttl) => Attachment::Kept,
-            lease => Attachment::To(lease),
-        };
-        let value =
-            before.filter(|_| action.is_write()).map(|before| before.retained().cloned().ok_or(Compacted));
-        let size_bytes = metadata.map_or(0, |earlier| earlier.size_bytes.into());
-        let report = UndoKey { key: Bytes::copy_from_slice(&key), action, size_bytes };
-        Ok(Some(Step { report, value: value.transpose()?, lease, value_type, expected }))
-    }
-
-    /// Returns the action for a key that a lease keeps from returning to its earlier state; `None` if none does.
-    fn lease_obstacle(&self, store: &Keys, KeyDiff { key, before, after }: &KeyDiff) -> Option<UndoAction> {
-        let Some(earlier) = before.as_ref().map(Version::metadata) else {
-            let is_leased = after.as_ref().is_some_and(|now| now.metadata().lease != LeaseId::NONE);
-            return is_leased.then_some(UndoAction::SkipLeased);
-        };
-        if earlier.lease == LeaseId::NONE {
-            return None;
-        }
-
-        // A lease with the same id that was granted since is another lease.
-        if let Some(lease) =
-            store.lease(earlier.lease).filter(|lease| lease.granted_revision < earlier.mod_revision)
-        {
-            let may_attach =
-                self.is_single_key && !self.is_expired(store, earlier.lease, earlier.mod_revision);
-            return if lease.is_key_ttl || may_attach { None } else { Some(UndoAction::SkipLeased) };
-        }
-
-        let is_refreshed = match (before, after) {
-            (Some(Version::Retained(old)), Some(Version::Retained(now))) => {
-                old.value() == now.value() && now.lease() != LeaseId::NONE
+    /// The actions for which the pass scans the whole range.
+    const fn actions(self) -> &'static [UndoAction] {
+        match self {
+            Self::Delete => &[UndoAction::Delete],
+            Self::Write => &[UndoAction::Restore, UndoAction::Create],
+            Self::SkippedKeys => {
+                &[UndoAction::SkipChanged, UndoAction::SkipLeased, UndoAction::SkipDeadlineLost]
             }
-            _ => false,
-        };
-        if is_refreshed || lock_name(key, earlier.lease).is_some() {
-            return Some(UndoAction::SkipLeased);
+            Self::Groups | Self::SkippedSchemas => &[],
         }
-        Some(match store.cause_of_leaving(key, earlier.lease) {
-            Some(DeleteCause::Expired | DeleteCause::Revoked) => UndoAction::SkipLeased,
-            Some(DeleteCause::Deleted) | None => UndoAction::SkipDeadlineLost,
-        })
-    }
-
-    /// Whether the lease of a version that was written at `mod_revision` no longer exists for the user. A lease with
-    /// the same id that was granted since is another lease.
-    fn is_expired(&self, store: &Keys, lease: LeaseId, mod_revision: Revision) -> bool {
-        let found = store.lease_for(self.user.as_deref(), lease);
-        lease != LeaseId::NONE && found.is_none_or(|found| found.granted_revision >= mod_revision)
-    }
-
-    /// Checks that the history has everything that the plan needs.
-    fn check(&self, store: &Keys, range: &KeyRange) -> Result<Summary, Compacted> {
-        let mut summary = Summary::default();
-        let mut size = TxnSize::default();
-        let auth = store.enabled_access().zip(self.user.as_deref());
-        let may_write =
-            |range: KeyRange| auth.is_none_or(|(access, user)| access.has(user, &Privilege::Write(range)));
-        let may_write_all = may_write(range.clone());
-        for step in self.steps(store, range)? {
-            let step = step?;
-            if step.report.action.is_write() && !may_write_all && !may_write(KeyRange::only(&step.report.key))
-            {
-                return Ok(Summary { forbidden: Some(step.report.key), ..summary });
-            }
-            summary.total_keys += 1;
-            if !summary.actions.contains(&step.report.action) {
-                summary.actions.push(step.report.action);
-            }
-            if step.report.action.is_write() {
-                summary.is_split |= !size.add(&step, ATOMIC);
-                if let Some(stored) = store.get(&step.report.key) {
-                    summary.first_replaced.get_or_insert_with(|| step.report.key.clone());
-                    summary.replaced.keys += 1;
-                    summary.replaced.bytes += (step.report.key.len() + stored.value().len()) as u64;
-                }
-            }
-        }
-        Ok(summary)
-    }
-
-    /// Returns the steps of the next response: the writes of one transaction, or a limited number of skipped keys.
-    fn next_steps(
-        &self,
-        store: &Keys,
-        range: &KeyRange,
-        pass: Pass,
-        limit: TxnSize,
-    ) -> Result<Vec<Step>, Compacted> {
-        let mut steps = Vec::new();
-        let mut size = TxnSize::default();
-        for step in self.steps(store, range)? {
-            let step = step?;
-            if !pass.contains(&step.report.action) {
-                continue;
-            }
-            if !size.add(&step, limit) {
-                break;
-            }
-            steps.push(step);
-        }
-        Ok(steps)
-    }
-}
-
-impl UndoAction {
-    const fn is_write(self) -> bool {
-        matches!(self, Self::Create | Self::Restore | Self::Delete)
-    }
-}
-
-impl TxnSize {
-    /// Adds a step. Returns whether the transaction is still within its limits.
-    fn add(&mut self, step: &Step, limit: Self) -> bool {
-        self.writes += 1;
-        // The key appears in the comparison and in the operation.
-        self.bytes += 2 * step.report.key.len() + step.value.as_ref().map_or(0, |old| old.value().len());
-        self.writes == 1 || self.writes <= limit.writes && self.bytes <= limit.bytes
-    }
-}
-
-impl Step {
-    /// Returns a nested transaction that writes the key only if it is still as the plan saw it.
-    fn operation(&self) -> Op {
-        let key = self.report.key.clone();
-        let operand = Operand::ModRevision(self.expected);
-        let compare =
-            vec![Compare { keys: CompareTarget::Key(key.clone()), result: Ordering::Equal, operand }];
-        let write = match self.value.as_ref().map(|old| old.to_versioned().value) {
-            Some(value) => Op::Set {
-                key,
-                value: Some(value),
-                lease: self.lease,
-                value_type: self.value_type,
-                prev_kv: false,
-            },
-            None => Op::Delete { key, prev_kv: false },
-        };
-        Op::Txn(Txn { compare, success: vec![write], ..Txn::default() })
     }
 }
 
@@ -400,12 +195,20 @@ impl Service {
         let plan =
             Plan { from, to, user: view.user().map(Arc::from), is_single_key, reads_period_only: false };
         let check = move |store: &Keys, range: &KeyRange| {
+            let schemas: Vec<_> =
+                store.schema_reverts(range, from, to)?.into_iter().map(Step::from).collect();
             // The history keeps a deletion or an import for longer than the changes that follow it.
             let fallback = Plan { reads_period_only: true, ..plan.clone() };
-            let checked = |plan: Plan| plan.check(store, range).map(|summary| (plan, summary));
-            checked(plan).or_else(|Compacted| checked(fallback))
+            let checked = |plan: Plan| plan.check(store, range, &schemas).map(|summary| (plan, summary));
+            let (plan, summary) = checked(plan).or_else(|Compacted| checked(fallback))?;
+            Ok((plan, summary, schemas))
         };
-        let (plan, summary) = view.read(context, from, view.scan_cost_bytes(), check).await?;
+        let period_bytes = (to.get().saturating_sub(from.get()) as usize).saturating_mul(REVISION_BYTES);
+        let cost_bytes = view.scan_cost_bytes().saturating_add(period_bytes);
+        let (plan, summary, schemas) = view.read(context, from, cost_bytes, check).await?;
+        let (schemas, skipped_schemas): (Vec<_>, _) =
+            schemas.into_iter().partition(|step| step.report.action.is_write());
+        self.authorize_schemas(context, &view, &schemas)?;
         let Summary { total_keys, actions, is_split, replaced, first_replaced, forbidden } = summary;
         if let Some(key) = forbidden {
             let auth = view.keys.enabled_access();
@@ -427,9 +230,18 @@ impl Service {
             keys: Vec::new(),
         };
         // A pass scans the whole range. A key can become one to skip after the plan was checked.
-        let is_needed = |pass: &&Pass| **pass == SKIPS || pass.iter().any(|action| actions.contains(action));
+        let is_needed = |pass: &&Pass| match pass {
+            Pass::Delete | Pass::Write => pass.actions().iter().any(|action| actions.contains(action)),
+            Pass::Groups | Pass::SkippedSchemas | Pass::SkippedKeys => true,
+        };
         let passes =
-            if is_atomic { ATOMIC_PASSES } else { PASSES }.iter().filter(is_needed).copied().collect();
+            if is_atomic { Pass::ATOMIC } else { Pass::ALL }.iter().filter(is_needed).copied().collect();
+        let groups = if is_atomic {
+            VecDeque::from([Group::everything(&view.range, schemas)])
+        } else {
+            let group = move |store: &Keys, range: &KeyRange| Ok(Group::all(store, range, schemas));
+            view.read(context, from, usize::MAX, group).await?
+        };
         let service = self.clone();
         let context = context.next_step();
         Ok(Run {
@@ -445,13 +257,33 @@ impl Service {
             reported: 0,
             debt: Duration::ZERO,
             passes,
+            grouped: Group::ranges(&groups).into(),
+            groups,
+            skipped_schemas,
         })
+    }
+
+    /// Checks before the first write what the state machine will check for these schemas.
+    fn authorize_schemas(&self, context: &RequestContext, view: &View, steps: &[Step]) -> Result<(), Error> {
+        let auth = view.keys.enabled_access();
+        for change in steps.iter().filter_map(|step| step.schema.as_ref()) {
+            for range in wanted(change).ranges() {
+                self.0.authorizer.authorize_in(context, auth, Permission::Undo(&range))?;
+                self.0.authorizer.authorize_in(context, auth, Permission::Read(&range))?;
+            }
+        }
+        Ok(())
     }
 
     async fn undo_slot(&self, context: &RequestContext) -> Result<PoolPermit, Error> {
         let slot = self.0.undos.wait(context.reservation.tenant(), 1, context.deadline).await;
         slot.ok_or_else(|| Error::overloaded("the quota of concurrent undos per user", UNDOS_PER_TENANT))
     }
+}
+
+/// Returns a change of a schema as a command has it.
+fn wanted(change: &SchemaChange) -> Schema {
+    change.after.as_deref().cloned().unwrap_or_else(|| Schema::deletion(change.prefix().to_owned()))
 }
 
 /// An undo in progress.
@@ -474,6 +306,12 @@ struct Run {
     debt: Duration,
     /// The current pass over the range, and the later ones.
     passes: VecDeque<Pass>,
+    /// The groups that remain.
+    groups: VecDeque<Group>,
+    /// The keys of all groups.
+    grouped: Arc<[KeyRange]>,
+    /// The schemas that are left alone, until they are reported.
+    skipped_schemas: Vec<Step>,
 }
 
 impl Run {
@@ -492,10 +330,7 @@ impl Run {
 
             let (view, slot) = self.take_view().await.map_err(|error| self.interrupted(error))?;
             let context = self.context.next_step();
-            let plan = self.plan.clone();
-            let limit = if self.progress.is_atomic && pass != SKIPS { ATOMIC } else { BATCH };
-            let read = move |store: &Keys, range: &KeyRange| plan.next_steps(store, range, pass, limit);
-            let steps = view.read(&context, self.plan.from, view.scan_cost_bytes(), read).await;
+            let steps = self.next_steps(&context, &view, pass).await;
             let mut steps = steps.map_err(|error| self.interrupted(error))?;
             self.view.put((view, slot));
             let Some(last) = steps.last() else {
@@ -503,7 +338,9 @@ impl Run {
                 self.remaining = self.range.clone();
                 continue;
             };
-            self.remaining = self.range.and(&KeyRange::after(&Bytes::new(), &last.report.key));
+            if !pass.actions().is_empty() {
+                self.remaining = self.range.and(&KeyRange::after(&Bytes::new(), &last.report.key));
+            }
             let bytes = steps.iter().map(|step| step.report.key.len() + PAIR_OVERHEAD_BYTES).sum();
             let permit = context.await_response_permit(bytes).await;
             // Only the client's delays cost the view, not those of the write.
@@ -518,6 +355,41 @@ impl Run {
             return Ok(Some(UndoProgress { keys, ..self.progress.clone() }));
         }
         Ok(None)
+    }
+
+    /// Returns the steps of the next response; none at the end of the pass.
+    async fn next_steps(
+        &mut self,
+        context: &RequestContext,
+        view: &View,
+        pass: Pass,
+    ) -> Result<Vec<Step>, Error> {
+        let plan = self.plan.clone();
+        match pass {
+            Pass::Delete | Pass::Write | Pass::SkippedKeys => {
+                let grouped = Arc::clone(&self.grouped);
+                let is_wanted = move |report: &UndoKey| {
+                    let is_grouped = report.action.is_write() && containing(&grouped, &report.key).is_some();
+                    pass.actions().contains(&report.action) && !is_grouped
+                };
+                let read = move |store: &Keys, range: &KeyRange| plan.next_steps(store, range, is_wanted);
+                view.read(context, self.plan.from, view.scan_cost_bytes(), read).await
+            }
+            Pass::Groups => {
+                let mut groups = std::mem::take(&mut self.groups);
+                let read = move |store: &Keys, _: &KeyRange| {
+                    Ok((Group::next_steps(&mut groups, &plan, store)?, groups))
+                };
+                let (steps, groups) =
+                    view.read(context, self.plan.from, view.scan_cost_bytes(), read).await?;
+                self.groups = groups;
+                Ok(steps)
+            }
+            Pass::SkippedSchemas => {
+                let count = self.skipped_schemas.len().min(SKIPPED_SCHEMAS);
+                Ok(self.skipped_schemas.drain(..count).collect())
+            }
+        }
     }
 
     /// Returns the view of the remaining range. If the client has paused, it is a new one with the undo's own writes.
@@ -539,50 +411,70 @@ impl Run {
 
     /// Writes the steps in one transaction, and marks those that were skipped after all.
     async fn write(&mut self, steps: &mut [Step]) -> Result<(), Error> {
-        loop {
-            let writes: Vec<_> = steps.iter_mut().filter(|step| step.report.action.is_write()).collect();
-            if writes.is_empty() {
-                return Ok(());
-            }
-            let txn = Txn { success: writes.iter().map(|step| step.operation()).collect(), ..Txn::default() };
+        while steps.iter().any(|step| step.report.action.is_write()) {
             let context = self.context.next_step();
-            match self.service.write(&context, Command::Txn(txn).annotated(self.annotation.clone())).await {
-                Ok(reply) => {
-                    let Effect::Txn(effect) = reply.value else { return Err(Error::unexpected_response()) };
-                    for (step, effect) in writes.into_iter().zip(effect.effects) {
-                        if !matches!(effect, OpEffect::Txn(inner) if inner.succeeded) {
-                            step.report.action = UndoAction::SkipChanged;
-                        }
+            let reply = match self.service.write(&context, self.command(steps)).await {
+                Ok(reply) => reply,
+                // A lease has expired or a schema has changed since the plan was made. Try again without those steps.
+                Err(error) if matches!(error.reason, Reason::LeaseExpired | Reason::ConditionFailed) => {
+                    if self.skip_outdated(&context, steps).await? {
+                        continue;
                     }
-                    self.progress.header = reply.header;
-                    if !self.progress.is_atomic {
-                        self.debt = self.service.write_debt(&context);
-                    }
-                    return Ok(());
-                }
-                // A lease has expired since the plan was made. Try again without its keys.
-                Err(error) if error.reason == Reason::LeaseExpired => {
-                    let permission = Permission::Read(&self.range);
-                    let store =
-                        self.service.view(&context, permission, Consistency::Linearizable).await?.keys;
-                    let is_expired =
-                        |old: &StoredValue| self.plan.is_expired(&store, old.lease(), old.mod_revision);
-                    let expired: Vec<_> = writes
-                        .into_iter()
-                        .filter(|step| {
-                            step.lease != Attachment::Kept && step.value.as_ref().is_some_and(is_expired)
-                        })
-                        .collect();
-                    if expired.is_empty() {
-                        return Err(error);
-                    }
-                    for step in expired {
-                        step.report.action = UndoAction::SkipLeased;
-                    }
+                    return Err(error);
                 }
                 Err(error) => return Err(error),
+            };
+
+            let Effect::Txn(effect) = reply.value else { return Err(Error::unexpected_response()) };
+            let keys = steps.iter_mut().filter(|step| step.report.action.is_write() && step.schema.is_none());
+            for (step, effect) in keys.zip(effect.effects) {
+                if !matches!(effect, OpEffect::Txn(inner) if inner.succeeded) {
+                    step.report.action = UndoAction::SkipChanged;
+                }
             }
+            self.progress.header = reply.header;
+            if !self.progress.is_atomic {
+                self.debt = self.service.write_debt(&context);
+            }
+            break;
         }
+        Ok(())
+    }
+
+    /// Returns the command that writes the steps, unless they are skipped.
+    fn command(&self, steps: &[Step]) -> Command {
+        let writes = || steps.iter().filter(|step| step.report.action.is_write());
+        let success = writes().filter(|step| step.schema.is_none()).map(Step::operation).collect();
+        let changes = || writes().filter_map(|step| step.schema.as_ref());
+        let mut annotation =
+            Annotation { schemas: changes().map(wanted).collect(), ..self.annotation.clone() };
+        if !annotation.schemas.is_empty() {
+            annotation.if_schemas = Some(Schema::digest(changes().map(|change| change.before.as_ref())));
+        }
+        Command::Txn(Txn { success, ..Txn::default() }).annotated(annotation)
+    }
+
+    /// Skips the steps whose lease has expired, or whose schema has changed. Returns whether there were any.
+    async fn skip_outdated(&self, context: &RequestContext, steps: &mut [Step]) -> Result<bool, Error> {
+        let store =
+            self.service.view(context, Permission::Read(&self.range), Consistency::Linearizable).await?.keys;
+        let mut has_skipped = false;
+        for step in steps.iter_mut().filter(|step| step.report.action.is_write()) {
+            step.report.action = match (&step.schema, &step.value) {
+                (Some(change), _) if store.schema(change.prefix()) != change.before.as_ref() => {
+                    UndoAction::SkipChanged
+                }
+                (None, Some(old))
+                    if step.lease != Attachment::Kept
+                        && self.plan.is_expired(&store, old.lease(), old.mod_revision) =>
+                {
+                    UndoAction::SkipLeased
+                }
+                _ => continue,
+            };
+            has_skipped = true;
+        }
+        Ok(has_skipped)
     }
 
     /// Adds to an error how to continue, if earlier transactions of the undo were applied.

@@ -46,11 +46,32 @@ async function loadDiff(key, revision, signal) {
   const { before, after } = await withValues(key, revision, signal);
   if (after?.value_compacted) return notice("warning", "History no longer has this value.");
   const [old, written] = [before, after].map((version) => (version ? valueOf(version) : NOTHING));
+  const [oldType, newType] = [before, after].map((version) => version?.type?.replace("?", "") ?? "none");
   return [
+    before && after && oldType !== newType && h("p.soft", `The type has changed from ${oldType} to ${newType}.`),
     before?.value_compacted && notice("warning", "History no longer has the earlier value."),
     (after || !before.value_compacted) && diffView(old, written),
   ];
 }
+
+async function loadSchemaDiff(prefix, revision, signal) {
+  const query = { prefix, to_revision: revision, schemas: true, values: true, limit: 1 };
+  // Schemas lie within one prefix only if the same revision has removed the outer or the inner ones.
+  for (let page_token; ; ) {
+    const page = await get("/v1/history", { ...query, page_token }, signal);
+    const [change] = page.changes;
+    if (change?.revision !== revision || !change.schema) break;
+    const { before, after, json_compacted } = change.schema;
+    if (change.schema.prefix === prefix && json_compacted) break;
+    if (change.schema.prefix === prefix)
+      return diffView(...[before, after].map((side) => new TextEncoder().encode(side?.json ?? "")));
+    if (!(page_token = page.next_page_token)) break;
+  }
+  return notice("warning", "History no longer has this schema.");
+}
+
+/** The key of a change, or the prefix of its schema. */
+const nameOf = (change) => keyOf(change.schema ? { key: change.schema.prefix } : change);
 
 function restoreDialog(key, revision, done) {
   const dialog = openDialog(`Restore the value of revision ${count(revision)}?`, { isWide: true });
@@ -96,7 +117,7 @@ function groupsOf({ changes, next_page_token }) {
  * list's `element` and `refresh()`.
  */
 export function timeline({ key, prefix, no_locks, title, changed, folder = "" }, signal) {
-  const read = (query) => get("/v1/history", { key, prefix, no_locks, ...query, limit: PAGE }, signal);
+  const read = (query) => get("/v1/history", { key, prefix, no_locks, schemas: true, ...query, limit: PAGE }, signal);
   const [body, tools] = [h("div", loading()), h("div.actions")];
   const element = h("section.timeline", h("div.card-head", h("h2", title), tools), body);
   /** The content of each open diff, by revision and key. Values are loaded only for these. */
@@ -119,9 +140,10 @@ export function timeline({ key, prefix, no_locks, title, changed, folder = "" },
     if (diffs.delete(id)) return draw();
     diffs.set(id, loading());
     draw();
-    const content = await loadDiff(keyOf(change), change.revision, signal).catch((failure) =>
-      notice("error", sentence(failure.message)),
-    );
+    const loaded = change.schema
+      ? loadSchemaDiff(change.schema.prefix, change.revision, signal)
+      : loadDiff(keyOf(change), change.revision, signal);
+    const content = await loaded.catch((failure) => notice("error", sentence(failure.message)));
     if (diffs.has(id)) diffs.set(id, h("div", content));
     draw();
   }
@@ -152,13 +174,24 @@ export function timeline({ key, prefix, no_locks, title, changed, folder = "" },
   }
 
   function changeElement(change) {
-    const { revision, before, after } = change;
-    const [name, id] = [showKey(keyOf(change)), `${revision} ${keyOf(change)}`];
+    const { revision, schema } = change;
+    const { before, after } = schema ?? change;
+    const name = `${schema ? "the schema of " : ""}${showKey(nameOf(change))}`;
+    const id = `${revision} ${schema ? "schema" : "key"} ${nameOf(change)}`;
     const action = !after
       ? { label: CAUSES[change.cause] ?? "Deleted", tone: "error" }
       : before
         ? { label: "Updated", tone: "accent" }
         : { label: "Created", tone: "ok" };
+    const subject = schema
+      ? h("span.change-key", name)
+      : key === undefined
+        ? h(
+            "a.change-key",
+            { href: keyHref("history", keyOf(change)) },
+            showKey(keyOf(change).slice(folder.length)) || name,
+          )
+        : h("span.change-version", after && `Version ${count(after.version)}`);
     const attributes = {
       class: "small quiet",
       "aria-expanded": String(diffs.has(id)),
@@ -167,21 +200,15 @@ export function timeline({ key, prefix, no_locks, title, changed, folder = "" },
     return h(
       "li.change",
       badge(action),
-      key === undefined
-        ? h(
-            "a.change-key",
-            { href: keyHref("history", keyOf(change)) },
-            showKey(keyOf(change).slice(folder.length)) || name,
-          )
-        : h("span.change-version", after && `Version ${count(after.version)}`),
-      h("span.change-size", size((after ?? before).size_bytes)),
+      subject,
+      h("span.change-size", !schema && size((after ?? before).size_bytes)),
       button([icon("chevron"), "Diff"], () => toggleDiff(id, change), attributes),
       diffs.has(id) && h("div.change-diff", diffs.get(id).cloneNode(true)),
     );
   }
 
   function actionFor({ revision, changes }, isNewest) {
-    if (!changes.every((change) => canWrite(keyOf(change)))) return null;
+    if (!changes.every((change) => canWrite(nameOf(change)))) return null;
     const offer = (label, open) =>
       button(`${label}…`, open, { class: "small quiet action", "aria-label": `${label} revision ${revision}` });
     if (key === undefined || !changes[0].after)

@@ -24,6 +24,12 @@ const leaseRefusal = (key) =>
 
 const lostDeadlines = (keys) => `${plural(keys, "key")} with a TTL, because history does not have deadlines`;
 
+/** Formats a `total` of keys and schemas. */
+const amount = (total, schemas) =>
+  [(total > schemas || !schemas) && plural(total - schemas, "key"), schemas && plural(schemas, "schema")]
+    .filter(Boolean)
+    .join(" and ");
+
 /** Whether a deletion could be undone, and the note that says so. `change` has the parameters of the history's status. */
 export async function undoOutlook(change, values, signal) {
   // A deletion may work where this read does not, and is the remedy for a full disk.
@@ -40,7 +46,7 @@ export async function undoOutlook(change, values, signal) {
 
 /** Runs an undo, or its dry run, to the end. */
 async function run(selection, signal, progress) {
-  const result = { listed: [], counts: new Map(), reverted: 0, skipped: 0, leased: 0, lost: 0 };
+  const result = { listed: [], counts: new Map(), reverted: 0, schemas: 0, skipped: 0, leased: 0, lost: 0 };
   for await (const { keys, total_keys, from_revision, to_revision, atomic, irreversible } of events(
     "POST",
     "/v1/undo",
@@ -50,7 +56,9 @@ async function run(selection, signal, progress) {
     Object.assign(result, { total: total_keys, period: { from_revision, to_revision }, atomic, irreversible });
     for (const key of keys) {
       const [, , summary] = ACTIONS[key.action];
-      result.counts.set(summary, (result.counts.get(summary) ?? 0) + 1);
+      const [total, schemas] = result.counts.get(summary) ?? [0, 0];
+      result.counts.set(summary, [total + 1, schemas + (key.schema ? 1 : 0)]);
+      if (key.schema && !key.action.startsWith("SKIP")) result.schemas += 1;
       result[key.action.startsWith("SKIP") ? "skipped" : "reverted"] += 1;
       if (key.action === "SKIP_LEASE_EXPIRED") result.leased += 1;
       if (key.deadline_lost) result.lost += 1;
@@ -69,17 +77,18 @@ async function run(selection, signal, progress) {
 }
 
 export async function undoNow(selections, progress) {
-  let [reverted, skipped, lost, refusal] = [0, 0, 0, null];
+  let [reverted, schemas, skipped, lost, refusal] = [0, 0, 0, 0, null];
   for (const selection of [selections].flat()) {
     const result = await run(selection, undefined, progress);
     reverted += result.reverted;
+    schemas += result.schemas;
     skipped += result.skipped;
     lost += result.lost;
     refusal ??= result.refusal;
   }
   if (refusal && !reverted) throw new Error(refusal);
-  if (lost) throw new Error(`reverted ${plural(reverted, "key")}, but could not restore ${lostDeadlines(lost)}`);
-  toast(`Reverted ${plural(reverted, "key")}${skipped ? `, and left ${count(skipped)} alone` : ""}`, {
+  if (lost) throw new Error(`reverted ${amount(reverted, schemas)}, but could not restore ${lostDeadlines(lost)}`);
+  toast(`Reverted ${amount(reverted, schemas)}${skipped ? `, and left ${count(skipped)} alone` : ""}`, {
     tone: skipped ? "warning" : "ok",
   });
 }
@@ -94,11 +103,15 @@ export function undoDialog({ key, prefix, ...period }, done) {
     if (!plan.total)
       return { body: h("p", "There is nothing to undo: the keys already have their earlier state."), cancel: "Close" };
     const item = (entry) =>
-      h("li", badge({ label: ACTIONS[entry.action][0], tone: ACTIONS[entry.action][1] }), showKey(keyOf(entry)));
+      h(
+        "li",
+        badge({ label: ACTIONS[entry.action][0], tone: ACTIONS[entry.action][1] }),
+        `${entry.schema ? "the schema of " : ""}${showKey(keyOf(entry))}`,
+      );
     const execute = () => undoNow({ ...keys, ...plan.period }, dialog.progress).finally(done);
     return {
       body: [
-        h("p", `${[...plan.counts].map(([summary, total]) => `${plural(total, "key")} ${summary}`).join(", ")}.`),
+        h("p", `${[...plan.counts].map(([summary, totals]) => `${amount(...totals)} ${summary}`).join(", ")}.`),
         h(
           "ul.key-list.plan",
           plan.listed.map(item),
@@ -109,7 +122,7 @@ export function undoDialog({ key, prefix, ...period }, done) {
         !plan.atomic && h("p.soft", "This takes several transactions, so clients may see a part of it."),
         plan.atomic && !plan.irreversible && h("p.soft", "An undo is a new change, so it can be undone too."),
       ],
-      actions: plan.reverted ? [{ label: `Revert ${plural(plan.reverted, "key")}`, run: execute }] : [],
+      actions: plan.reverted ? [{ label: `Revert ${amount(plan.reverted, plan.schemas)}`, run: execute }] : [],
     };
   });
 }

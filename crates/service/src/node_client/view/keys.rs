@@ -5,8 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use lograft_kv::{
     Access, ChangeBatch, ChangePosition, Compacted, Compare, DeleteCause, HistoryRead, HistoryStatus,
-    KeyDiff, KeyRange, Lease, Op, Page, PastChange, RangeCount, Replaced, Selection, Store, StoredValue,
-    TreeEntry, Txn, Usage, Watcher, containing, joined,
+    KeyDiff, KeyRange, Lease, Op, Page, PastChange, PastSchemaChange, RangeCount, Replaced, Schema,
+    SchemaRevert, Selection, Store, StoredValue, TreeEntry, Txn, Usage, Watcher, containing, joined,
 };
 use lograft_types::level::Feature;
 use lograft_types::{LeaseId, Revision};
@@ -139,6 +139,19 @@ impl Keys {
     }
 }
 
+/// Where the documents of schemas lie, so that a change in several revisions can avoid dividing one.
+impl Keys {
+    /// See [`Schemas::document_of`](lograft_kv::Schemas::document_of).
+    pub(crate) fn document_of<'k>(&self, key: &'k [u8]) -> Option<&'k [u8]> {
+        self.store.schemas().document_of(key)
+    }
+
+    /// The prefix and the overrides of each schema that has keys in a range. One may occur twice.
+    pub(crate) fn schema_prefixes<'a>(&'a self, range: &'a KeyRange) -> impl Iterator<Item = [&'a str; 2]> {
+        self.store.schemas().within(range).map(|schema| [&*schema.prefix, &*schema.overrides])
+    }
+}
+
 /// Reads of keys.
 impl Keys {
     pub(crate) fn covers(&self, range: &KeyRange) -> bool {
@@ -267,6 +280,28 @@ impl Keys {
         end: ChangePosition,
     ) -> impl Iterator<Item = Result<PastChange, Compacted>> {
         self.within(range).map(|store| store.changes(range, from, end)).into_iter().flatten()
+    }
+
+    pub(crate) fn schema(&self, prefix: &str) -> Option<&Arc<Schema>> {
+        self.within(&KeyRange::prefix(&Bytes::copy_from_slice(prefix.as_bytes())))?.schemas().get(prefix)
+    }
+
+    pub(crate) fn schema_changes<'a>(
+        &'a self,
+        range: &'a KeyRange,
+        from: Revision,
+        end: ChangePosition,
+    ) -> impl Iterator<Item = PastSchemaChange> {
+        self.within(range).map(|store| store.schema_changes(range, from, end)).into_iter().flatten()
+    }
+
+    pub(crate) fn schema_reverts(
+        &self,
+        range: &KeyRange,
+        from: Revision,
+        to: Revision,
+    ) -> Result<Vec<SchemaRevert>, Compacted> {
+        self.within(range).map_or(Ok(Vec::new()), |store| store.schema_reverts(range, from, to))
     }
 
     pub(crate) fn lists_changes_after(&self, range: &KeyRange, known: Revision) -> bool {
