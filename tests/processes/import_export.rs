@@ -1,6 +1,7 @@
 //! `lograft export` and `lograft import`: formats, refusals, pruning, conflicts and permissions.
 
 mod deadlines;
+mod documents;
 mod files;
 mod mistakes;
 mod schemas;

@@ -4,15 +4,13 @@ use std::collections::VecDeque;
 use std::future::pending;
 
 use futures_util::FutureExt;
-use lograft_client::nested::Document;
 use lograft_client::{Change, DeleteCause, Error, Mirror, Watch};
-use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
-use pyo3::types::PyDict;
 use tokio::sync::watch;
 
 use crate::call::{Call, Task};
 use crate::convert::{Data, Number, Row, Seconds, within};
+use crate::document::to_object;
 use crate::error::{Failure, invalid, raise, stale_row};
 use crate::runtime::{Local, Runtime};
 
@@ -239,35 +237,16 @@ impl Snapshot {
         self.0.iter().cloned().map(Row).collect()
     }
 
-    fn nested<'py>(&self, py: Python<'py>, indexed_lists: bool) -> PyResult<Bound<'py, PyAny>> {
-        let mut document = self.0.document().map_err(|error| raise(py, &error))?;
-        if indexed_lists {
-            document.restore_lists();
-        }
-        to_object(py, &document)
+    fn document<'py>(&self, py: Python<'py>, indexed_lists: bool) -> PyResult<Bound<'py, PyAny>> {
+        let document = if indexed_lists { self.0.indexed_document() } else { self.0.document() };
+        to_object(py, &document.map_err(|error| raise(py, &error))?)
+    }
+
+    fn without_types(&self) -> Option<Self> {
+        self.0.without_types().map(Self)
     }
 
     fn count(&self) -> usize {
         self.0.len()
-    }
-}
-
-/// Converts a document. Scalars stay text, because only their reader knows their types.
-fn to_object<'py>(py: Python<'py>, document: &Document) -> PyResult<Bound<'py, PyAny>> {
-    match document {
-        Document::Value(value) if value.starts_with('[') || value == "{}" => {
-            py.import("json")?.call_method1("loads", (value,)).or_else(|_| value.into_bound_py_any(py))
-        }
-        Document::Value(value) => value.into_bound_py_any(py),
-        Document::List(items) => {
-            items.iter().map(|item| to_object(py, item)).collect::<PyResult<Vec<_>>>()?.into_bound_py_any(py)
-        }
-        Document::Folder(members) => {
-            let folder = PyDict::new(py);
-            for (name, member) in members {
-                folder.set_item(name, to_object(py, member)?)?;
-            }
-            Ok(folder.into_any())
-        }
     }
 }

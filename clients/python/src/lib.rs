@@ -7,6 +7,7 @@
 mod call;
 mod client;
 mod convert;
+mod document;
 mod error;
 mod feed;
 mod hold;

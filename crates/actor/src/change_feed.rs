@@ -17,7 +17,7 @@ use std::time::Duration;
 
 pub use delivery_queue::DeliveryQueue;
 use interval_tree::IntervalTree;
-use lograft_kv::{Access, HistoryRead, HistoryStatus, Store, Watcher};
+use lograft_kv::{Access, HistoryRead, HistoryStatus, Schemas, Store, Watcher};
 use lograft_node::{Header, Node};
 use lograft_os::sync::lock;
 use lograft_types::Revision;
@@ -65,6 +65,7 @@ struct State {
     before_compaction: Option<(Store, u64, Instant)>,
     /// The extent of the history when it was last published.
     history: HistoryStatus,
+    schemas: Schemas,
     /// The number of open watches.
     watches: usize,
     /// The number of watches in `asleep`.
@@ -170,6 +171,7 @@ impl ChangeFeed {
             store: None,
             before_compaction: None,
             history: Store::new().history_status(),
+            schemas: Schemas::default(),
             watches: 0,
             sleeping: 0,
             asleep: IntervalTree::default(),
@@ -218,6 +220,11 @@ impl ChangeFeed {
         if present.revision > known && state.sleeping > 0 {
             state.wake_affected(known, store);
         }
+        if let Some(store) = store
+            && store.schemas().hash() != state.schemas.hash()
+        {
+            state.schemas = store.schemas().clone();
+        }
         let history = store.map(Store::history_status);
         // The revision does not change when the history is compacted, but a compacted value must not stay readable.
         let is_current = present.revision == known && history == Some(state.history) && state.store.is_some();
@@ -263,6 +270,11 @@ impl ChangeFeed {
         // The feed may outlive its node, while the process loads the state again.
         state.store = None;
         state.before_compaction = None;
+    }
+
+    /// The schemas when changes were last published.
+    pub fn schemas(&self) -> Schemas {
+        lock(&self.state).schemas.clone()
     }
 
     /// Records whether the node has a leader.

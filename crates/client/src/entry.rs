@@ -1,6 +1,7 @@
 //! A key with its value and metadata.
 
 use bytes::Bytes;
+use lograft_document::Typed;
 use lograft_types::ValueType;
 use serde::Deserialize;
 
@@ -99,6 +100,24 @@ impl Entry {
 
     fn undecodable(&self, problem: &str) -> Error {
         Error::Decode(format!("key \"{}\": {problem}", self.key.escape_ascii()))
+    }
+}
+
+impl Typed for Entry {
+    fn value(&self) -> &[u8] {
+        &self.value
+    }
+
+    fn value_type(&self) -> ValueType {
+        self.value_type
+    }
+
+    fn set_value_type(&mut self, value_type: ValueType) {
+        self.value_type = value_type;
+    }
+
+    fn set_value(&mut self, value: &'static [u8]) {
+        self.value = Bytes::from_static(value);
     }
 }
 

@@ -8,8 +8,9 @@ mod layers;
 mod origin;
 mod parser;
 mod pending;
+mod schemas;
+mod snapshot;
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
@@ -18,24 +19,18 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use immutable_chunkmap::map::Map;
-use serde::de::DeserializeOwned;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
 use crate::entry::owned;
 use crate::lifetime::Task;
-use crate::nested::Document;
 use crate::retry::{Pauses, Retry, wall_clock};
-use crate::{Change, Client, Entry, Error, RawClient, Stale, v1};
+use crate::{Client, Error, RawClient, Stale, v1};
 use file::MirrorFile;
 use follower::{FAILOVER_TIME, Follower, holding_back};
 use layers::Layers;
-use origin::Origin;
 pub use parser::ParseRequest;
-
-/// A change copies up to this many entries, if an earlier state is still in use.
-const CHUNK_KEYS: usize = 64;
+pub use snapshot::Snapshot;
 
 impl Client {
     /// Loads all keys with a prefix, and keeps them up to date in the background.
@@ -70,7 +65,8 @@ impl MirrorRequest {
     /// Lays the keys of further prefixes over those of the mirror, and later ones win. All must end with a slash.
     ///
     /// In a mirror of `prod/` with the override `canary/`, the key `canary/limit` appears as `prod/limit` for as long as
-    /// it exists. Each state is still that of one revision.
+    /// it exists. Imported keys are [merged](crate::nested::overlay) like a later file. Each state is still that of one
+    /// revision.
     pub fn overrides(mut self, prefixes: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.overrides.extend(prefixes.into_iter().map(Into::into));
         self
@@ -109,7 +105,7 @@ impl MirrorRequest {
         let snapshot = Snapshot { prefix: prefix.clone(), ..Snapshot::default() };
         let (sender, state) = watch::channel(State::new(snapshot, ()));
         let behind = Arc::new(Notify::new());
-        let mut follower = Follower::new(raw.watch(request), layers, sender.clone(), Arc::clone(&behind));
+        let mut follower = Follower::new(raw.clone(), request, layers, sender.clone(), Arc::clone(&behind));
         let mut retry = Retry::new(&raw, "mirror of", &prefix);
         if let Some(file) = &file {
             file.check().await?;
@@ -340,110 +336,3 @@ impl<T: Send + Sync + 'static> Mirror<T> {
         }
     }
 }
-
-/// The keys of a [`Mirror`] at one revision. It never changes, and cloning is cheap.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Snapshot {
-    prefix: Bytes,
-    origin: Arc<Origin>,
-    revision: u64,
-    entries: Map<Bytes, Entry, CHUNK_KEYS>,
-}
-
-impl Snapshot {
-    /// Applies the latest change of some keys. With `is_reset`, there are no others.
-    fn apply(&mut self, is_reset: bool, changes: BTreeMap<Bytes, Change>) {
-        if is_reset {
-            self.entries = Map::default();
-        }
-        self.entries = self.entries.update_many(changes, |key, change, _| match change {
-            Change::Set(entry) => Some((key, entry)),
-            Change::Delete { .. } | Change::Reset => None,
-        });
-    }
-
-    /// The revision at which the keys had this state.
-    pub const fn revision(&self) -> u64 {
-        self.revision
-    }
-
-    /// Returns the entry of a key, which includes the mirror's prefix.
-    pub fn get(&self, key: impl AsRef<[u8]>) -> Option<&Entry> {
-        self.entries.get(key.as_ref())
-    }
-
-    /// Returns all entries, in key order.
-    pub fn iter(&self) -> impl DoubleEndedIterator<Item = &Entry> + ExactSizeIterator {
-        Entries { pairs: self.entries.into_iter(), left: self.len() }
-    }
-
-    /// The number of keys.
-    pub fn len(&self) -> usize {
-        self.entries.len()
-    }
-
-    /// Whether there are no keys.
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
-    }
-
-    /// Deserializes the keys as the document that `lograft import` has flattened; see [`nested`](crate::nested). In a
-    /// mirror of `app/`, the key `app/db/port` becomes the field `db.port`.
-    ///
-    /// # Errors
-    /// As for [`Self::document`], and [`Error::Decode`] if the keys do not form a `T`.
-    pub fn nested<T: DeserializeOwned>(&self) -> Result<T, Error> {
-        serde_path_to_error::deserialize(&self.document()?).map_err(|error| {
-            Error::Decode(format!(
-                "the keys below \"{}\" have another shape: {error}",
-                self.prefix.escape_ascii()
-            ))
-        })
-    }
-
-    /// Returns the keys without the mirror's prefix, nested at their slashes.
-    ///
-    /// # Errors
-    /// [`Error::Decode`] if the prefix does not end with a slash, a key is also a folder, or a key or value is not UTF-8.
-    pub fn document(&self) -> Result<Document, Error> {
-        if !self.prefix.is_empty() && !self.prefix.ends_with(b"/") {
-            return Err(Error::Decode("the prefix of nested keys must end with a slash".to_owned()));
-        }
-        let mut document = Document::default();
-        for entry in self.iter() {
-            let path = entry.key().strip_prefix(&*self.prefix).unwrap_or(entry.key());
-            document.add(path, entry.value()).map_err(|why| {
-                Error::Decode(format!("key \"{}\" cannot be nested: {why}", entry.key().escape_ascii()))
-            })?;
-        }
-        Ok(document)
-    }
-}
-
-/// Adds the exact size to the map's iterator.
-struct Entries<I> {
-    pairs: I,
-    left: usize,
-}
-
-impl<'a, I: Iterator<Item = (&'a Bytes, &'a Entry)>> Iterator for Entries<I> {
-    type Item = &'a Entry;
-
-    fn next(&mut self) -> Option<&'a Entry> {
-        self.left = self.left.checked_sub(1)?;
-        self.pairs.next().map(|(_, entry)| entry)
-    }
-
-    fn size_hint(&self) -> (usize, Option<usize>) {
-        (self.left, Some(self.left))
-    }
-}
-
-impl<'a, I: DoubleEndedIterator<Item = (&'a Bytes, &'a Entry)>> DoubleEndedIterator for Entries<I> {
-    fn next_back(&mut self) -> Option<&'a Entry> {
-        self.left = self.left.checked_sub(1)?;
-        self.pairs.next_back().map(|(_, entry)| entry)
-    }
-}
-
-impl<'a, I: Iterator<Item = (&'a Bytes, &'a Entry)>> ExactSizeIterator for Entries<I> {}

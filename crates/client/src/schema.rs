@@ -1,10 +1,14 @@
 //! The schemas of prefixes.
 
+use std::sync::Arc;
+
+use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use lograft_document::Schema;
 
 use crate::entry::owned;
-use crate::{Client, Error, v1};
+use crate::{Client, Error, RawClient, v1};
 
 impl Client {
     /// Sets the JSON Schema of a prefix that ends with a slash. From then on, a write after which the keys would not fit
@@ -38,15 +42,35 @@ impl Client {
     /// # Errors
     /// See [`Error`].
     pub async fn schemas(&self, prefix: impl AsRef<[u8]>) -> Result<Vec<v1::Schema>, Error> {
-        let mut request = v1::SchemasRequest { prefix_bytes: owned(prefix), ..Default::default() };
+        self.raw.all_schemas(owned(prefix)).await
+    }
+
+    /// Like [`Self::schemas`], in the form that [`nested::read`](crate::nested::read) takes.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn schemas_for_reading(&self, prefix: impl AsRef<[u8]>) -> Result<Vec<Arc<Schema>>, Error> {
+        Ok(for_reading(&self.schemas(prefix).await?))
+    }
+}
+
+impl RawClient {
+    pub(crate) async fn all_schemas(&self, prefix_bytes: Bytes) -> Result<Vec<v1::Schema>, Error> {
+        let mut request = v1::SchemasRequest { prefix_bytes, ..Default::default() };
         let mut all = Vec::new();
         loop {
-            let page = self.raw.schemas(&request).await?;
+            let page = self.schemas(&request).await?;
             all.extend(page.schemas);
             let Some(last) = all.last().filter(|_| page.more) else { return Ok(all) };
             request.start_after.clone_from(&last.prefix);
         }
     }
+}
+
+/// A schema that only a later release understands is left out, so that its keys stay readable.
+pub(crate) fn for_reading(listed: &[v1::Schema]) -> Vec<Arc<Schema>> {
+    let parsed = listed.iter().map(|schema| Schema::new(&schema.prefix, &schema.overrides, &schema.json));
+    parsed.flatten().map(Arc::new).collect()
 }
 
 /// A request to set a schema; see [`Client::set_schema`].

@@ -145,6 +145,11 @@ impl Schemas {
         self.own.range_from(Bound::Unbounded).map(|(_, schema)| schema)
     }
 
+    /// A hash of all schemas, which is 0 if there are none. O(1).
+    pub const fn hash(&self) -> u128 {
+        self.totals.hash_sum
+    }
+
     /// Returns the schema with exactly this prefix.
     pub fn get(&self, prefix: &str) -> Option<&Arc<Schema>> {
         self.own.get(prefix.as_bytes())

@@ -2,22 +2,23 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::io::IsTerminal;
+use std::io::{IsTerminal, Write};
 use std::os::unix::ffi::OsStrExt;
+use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args, ValueEnum};
 use futures_util::{Stream, TryStreamExt};
-use lograft_client::nested::Document;
 use lograft_client::{Client, Entry, Error, v1};
 use lograft_continuous_backup::format_time;
+use lograft_document::{Kind, Number, Schema, Unreadable, read, read_indexed};
 use lograft_types::LeaseId;
 use lograft_types::lock_key::lock_name;
 use serde_json::Value;
 
 use super::history::Past;
-use super::import::nested::{add_to_export, check_folder, may_be_misread, to_yaml};
+use super::import::nested::check_folder;
 use super::import::{env, quote_key};
 use super::lifetime::{BATCH_KEYS, Lifetime, Lifetimes, Omission};
 use crate::cli::args::{ClientArgs, Format};
@@ -56,7 +57,7 @@ pub struct ExportArgs {
     /// File format
     #[arg(long, value_enum, default_value_t = ExportFormat::Jsonl)]
     pub format: ExportFormat,
-    /// In a nested format, write the keys NAME/0, NAME/1 and so on as a list
+    /// In a nested format, also write untyped keys NAME/0, NAME/1 and so on as a list
     #[arg(long)]
     pub indexed_lists: bool,
     /// Leave out the keys with a TTL
@@ -83,10 +84,16 @@ pub enum ExportFormat {
     Env,
 }
 
+impl ExportFormat {
+    const fn is_nested(self) -> bool {
+        matches!(self, Self::Yaml | Self::NestedJson)
+    }
+}
+
 /// Writes the keys to stdout.
 pub fn export(args: &ExportArgs) -> Result<(), Failure> {
     let (Target::Key(prefix) | Target::Prefix(prefix)) = Target::parse(&args.argument, &args.prefix)?;
-    if args.indexed_lists && !matches!(args.format, ExportFormat::Yaml | ExportFormat::NestedJson) {
+    if args.indexed_lists && !args.format.is_nested() {
         return Err(Failure::new(Code::BadArguments, "--indexed-lists needs --format yaml or nested-json"));
     }
     let client = client(&args.client)?;
@@ -94,6 +101,11 @@ pub fn export(args: &ExportArgs) -> Result<(), Failure> {
 }
 
 async fn write_keys(client: &Client, args: &ExportArgs, prefix: &[u8]) -> Result<(), Failure> {
+    // The schemas are listed while the keys are read.
+    let schemas = args.format.is_nested().then(|| {
+        let (client, prefix) = (client.clone(), prefix.to_vec());
+        tokio::spawn(async move { client.schemas_for_reading(prefix).await })
+    });
     let escaping = if args.format == ExportFormat::Env { Format::Simple } else { Format::Json };
     let mut text = match args.format {
         ExportFormat::Jsonl => String::new(),
@@ -106,7 +118,7 @@ async fn write_keys(client: &Client, args: &ExportArgs, prefix: &[u8]) -> Result
     };
     let mut keys = 0;
     let mut granted = 0;
-    let mut document = Document::default();
+    let mut nested = Vec::new();
     let selected = v1::DiffRequest { prefix_bytes: prefix.to_vec().into(), ..Default::default() };
     let revision = args.past.revision(client.raw(), selected).await?;
     let mut source = Source {
@@ -139,14 +151,9 @@ async fn write_keys(client: &Client, args: &ExportArgs, prefix: &[u8]) -> Result
                 _ if deadline_ms.is_some() => Err("it has a TTL, and --skip-ttl leaves such keys out"),
                 ExportFormat::Json => json_member(&entry, keys == 0),
                 ExportFormat::Yaml | ExportFormat::NestedJson => {
-                    if may_be_misread(entry.value()) {
-                        let key = quote_key(entry.key());
-                        print_stderr(&format!(
-                            "warning: {key} has a number that a reader may round or respell"
-                        ));
-                    }
-                    add_to_export(&mut document, &entry.key()[prefix.len()..], entry.value())
-                        .map(|()| String::new())
+                    nested.push(entry);
+                    keys += 1;
+                    continue;
                 }
                 ExportFormat::Env => env::line(&entry.key()[prefix.len()..], entry.value()),
             };
@@ -166,15 +173,14 @@ async fn write_keys(client: &Client, args: &ExportArgs, prefix: &[u8]) -> Result
             "nothing was exported: to read the keys of granted leases, use `lograft get --prefix`",
         ));
     }
-    if args.indexed_lists {
-        document.restore_lists();
+    if let Some(listing) = schemas {
+        let schemas = listing.await.expect("listing the schemas should not panic")?;
+        text = nested_text(args, prefix, &nested, &schemas)?;
     }
     match args.format {
         ExportFormat::Json => text += "\n}\n",
-        ExportFormat::Yaml => text = to_yaml(&document, ""),
-        ExportFormat::NestedJson => text = document.to_json() + "\n",
         ExportFormat::Jsonl => print_unfinished(&mut text)?,
-        ExportFormat::Env => {}
+        ExportFormat::Yaml | ExportFormat::NestedJson | ExportFormat::Env => {}
     }
     output::print_stored(escaping, text.as_bytes())?;
     if keys == 0 {
@@ -182,6 +188,30 @@ async fn write_keys(client: &Client, args: &ExportArgs, prefix: &[u8]) -> Result
         print_stderr("warning: no keys were found, so the export is empty");
     }
     Ok(())
+}
+
+fn nested_text(
+    args: &ExportArgs,
+    prefix: &[u8],
+    entries: &[Entry],
+    schemas: &[Arc<Schema>],
+) -> Result<String, Failure> {
+    let keys = entries.iter().map(|entry| (entry.key(), entry.value(), entry.value_type()));
+    let document =
+        if args.indexed_lists { read_indexed(prefix, keys, schemas) } else { read(prefix, keys, schemas) };
+    let document = document.map_err(|Unreadable { key, why }| refusal(&key, why))?;
+    if args.format == ExportFormat::Yaml {
+        return Ok(document.to_yaml());
+    }
+
+    let is_not_finite = |entry: &&Entry| {
+        entry.value_type().kind() == Some(Kind::Number)
+            && matches!(entry.text().map(Number::parse), Ok(Some(Number::NotFinite(_))))
+    };
+    match entries.iter().find(is_not_finite) {
+        Some(entry) => Err(refusal(entry.key(), "JSON has neither infinity nor NaN, unlike YAML")),
+        None => Ok(document.to_json() + "\n"),
+    }
 }
 
 /// Writes lines of jsonl, except for the end of the last one, which stays in `text`. Until that follows, the last line of
@@ -345,6 +375,9 @@ fn jsonl_line(entry: &Entry, deadline_ms: Option<u64>) -> String {
     append_field(&mut line, "value", entry.value());
     if deadline_ms.is_some() {
         line.push(b'}');
+    }
+    if !entry.value_type().is_none() {
+        write!(line, ",\"type\":\"{}\"", entry.value_type()).expect("writing to a Vec cannot fail");
     }
     line.extend(LINE_END.as_bytes());
     String::from_utf8(line).expect("JSON should be UTF-8")

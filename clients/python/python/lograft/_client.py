@@ -302,11 +302,11 @@ class Client(BaseClient):
                 `prod/` with the override `canary/`, the key `canary/limit` appears as `prod/limit`.
             file: Also keep the keys there, and open from them, as `stale`, while the cluster is unreachable.
                 Only its owner can read the file, and a denial deletes it.
-            parse: A function that turns the result of `Snapshot.nested` into the mirror's `value`. It runs
-                for each state, on another thread. If it raises, that is logged without any value, and
-                the mirror and its file keep the last valid state. If there is none, opening raises
-                `InvalidArgumentError`.
-            indexed_lists: For `parse`; see `Snapshot.nested`.
+            parse: A function that turns the result of `Snapshot.document` into the mirror's `value`. It runs
+                for each state, on another thread. If it raises, it gets `Snapshot.nested` instead. If it
+                raises again, that is logged without any value, and the mirror and its file keep the last
+                valid state. If there is none, opening raises `InvalidArgumentError`.
+            indexed_lists: For `parse`; see `Snapshot.document`.
         """
         call, requests = self._native.mirror(prefix, overrides, absolute(file), parse is not None)
         if parse is None or requests is None:

@@ -162,17 +162,27 @@ class Snapshot(Mapping[str, Entry]):
         """The revision at which the keys had this state."""
         return self._native.revision()
 
-    def nested(self, *, indexed_lists: bool = False) -> dict[str, Any]:
-        """Return the keys as the dictionary that `lograft import` has flattened.
+    def document(self, *, indexed_lists: bool = False) -> dict[str, Any]:
+        """Return the document that `lograft import` has flattened, with its numbers, booleans and nulls.
 
-        In a mirror of `app/`, the key `app/db/port` becomes `{"db": {"port": "5432"}}`. Values stay text,
-        because only their reader knows their types. A JSON array is a list, and a null is "". Raises
-        `InvalidArgumentError` if a key is also a folder, or a key or value is not UTF-8.
+        In a mirror of `app/`, the key `app/db/port` becomes `{"db": {"port": 5432}}`. A key that has no type
+        is read by the schema of its prefix, or else as in `nested`. Raises `InvalidArgumentError` if a key
+        is also a folder, or a key or value is not UTF-8.
+
+        Args:
+            indexed_lists: Also return untyped keys `NAME/0`, `NAME/1` and so on as a list.
+        """
+        return self._native.document(indexed_lists)
+
+    def nested(self, *, indexed_lists: bool = False) -> dict[str, Any]:
+        """Like `document`, but values stay text, and every slash makes a folder: `{"db": {"port": "5432"}}`.
+
+        A JSON array is a list. A null is "", or is left out under a schema.
 
         Args:
             indexed_lists: Return the keys `NAME/0`, `NAME/1` and so on as a list.
         """
-        return self._native.nested(indexed_lists)
+        return (self._native.without_types() or self._native).document(indexed_lists)
 
     def __getitem__(self, key: Data) -> Entry:
         row = self._native.get(key) if isinstance(key, Data) else None

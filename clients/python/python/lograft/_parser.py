@@ -32,10 +32,13 @@ class Parser(Generic[V]):
         failure = None
         while (snapshot := native.next(failure).wait()) is not None:
             failure = self._try(snapshot)
+            # The function may expect text.
+            if failure and (untyped := snapshot.without_types()) and not self._try(untyped):
+                failure = None
 
     def _try(self, snapshot: _native.Snapshot) -> str | None:
         try:
-            document = snapshot.nested(self._indexed_lists)
+            document = snapshot.document(self._indexed_lists)
         except Error as error:
             return str(error)
         readings = Readings(snapshot, self._prefix, self._indexed_lists)

@@ -1,7 +1,7 @@
-"""Reads stored text as the type that a pydantic model asks for, as the server does under a schema.
+"""Gives a pydantic model the type that it asks for, where a document has another or none.
 
-pydantic converts "10" to an `int` by itself, but not to a `Literal[10]`, nor to any type in strict mode.
-Its errors say where it wants another type.
+pydantic converts "10" to an `int` by itself, but not to a `Literal[10]`, nor to any type in strict mode, nor
+10 to a `str`. Its errors say where it wants another type.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class Readings:
         except Exception:
             return None
         # The parser may have changed the last document.
-        document = self._snapshot.nested(self._indexed_lists)
+        document = self._snapshot.document(self._indexed_lists)
         paths = {_path(document, place) for place in places} - {()}
         if paths <= self._converted:
             return None

@@ -74,6 +74,7 @@ pub(crate) fn watch_response(batch: &WatchBatch) -> v1::WatchResponse {
                 lineage_id: ancestor.lineage,
             })
             .collect(),
+        schemas_digest: batch.schemas_digest,
         more_prefixes: batch.ranges as u32 - 1,
     }
 }

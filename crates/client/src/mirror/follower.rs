@@ -12,9 +12,10 @@ use super::State;
 use super::layers::Layers;
 use super::origin::Origin;
 use super::pending::{Pending, Protection};
+use super::schemas::Schemas;
 use crate::raw::Received;
 use crate::retry::{Retry, wall_clock};
-use crate::{Error, RawWatch, v1};
+use crate::{Error, RawClient, RawWatch, v1};
 
 /// A mirror that catches up within this time after its stream has ended stays current, as in a rolling restart.
 pub(super) const FAILOVER_TIME: Duration = Duration::from_secs(2);
@@ -25,6 +26,7 @@ const QUIET_TIME: Duration = Duration::from_millis(200);
 
 /// Reads a watch, and holds back its changes until they lead to the state of one revision.
 pub(super) struct Follower {
+    raw: RawClient,
     watch: RawWatch,
     layers: Option<Layers>,
     state: watch::Sender<State>,
@@ -32,6 +34,11 @@ pub(super) struct Follower {
     pending: Pending,
     /// The cluster that the watch follows.
     origin: Arc<Origin>,
+    schemas: Arc<Schemas>,
+    /// The digest that the watch has last reported.
+    schemas_digest: u64,
+    /// Whether `schemas` were listed for another digest. Nothing is shown until they are listed again.
+    are_schemas_outdated: bool,
     /// Whether the mirror is still being opened, so that nobody has seen its keys.
     is_opening: bool,
     protection: Protection,
@@ -39,13 +46,18 @@ pub(super) struct Follower {
 
 impl Follower {
     pub(super) fn new(
-        watch: RawWatch,
+        raw: RawClient,
+        request: v1::WatchRequest,
         layers: Option<Layers>,
         state: watch::Sender<State>,
         behind: Arc<Notify>,
     ) -> Self {
         Self {
-            watch,
+            watch: raw.watch(request),
+            raw,
+            schemas: Arc::default(),
+            schemas_digest: 0,
+            are_schemas_outdated: false,
             layers,
             state,
             behind,
@@ -60,7 +72,7 @@ impl Follower {
     pub(super) async fn load(&mut self) -> Result<(), Error> {
         loop {
             let response = self.watch.next().await?;
-            if self.collect(response).is_some() {
+            if self.collect(response).await?.is_some() {
                 break;
             }
         }
@@ -167,19 +179,25 @@ impl Follower {
 
     /// Reads the stream until it has reached a revision, and returns that. This method is cancel safe.
     async fn receive(&mut self) -> Result<u64, Error> {
+        // An earlier call may have been canceled while it listed the schemas.
+        if self.are_schemas_outdated
+            && let Some(revision) = self.complete().await?
+        {
+            return Ok(revision);
+        }
         loop {
             let response = match self.watch.receive().await? {
                 Received::Response(response) => response,
                 Received::Interrupted(error) => return Err(error),
             };
-            if let Some(revision) = self.collect(response) {
+            if let Some(revision) = self.collect(response).await? {
                 return Ok(revision);
             }
         }
     }
 
     /// Collects the changes of a response. If they complete a revision, publishes them and returns that revision.
-    fn collect(&mut self, response: v1::WatchResponse) -> Option<u64> {
+    async fn collect(&mut self, response: v1::WatchResponse) -> Result<Option<u64>, Error> {
         if response.restart {
             self.protection.extend(Instant::now());
         }
@@ -190,11 +208,22 @@ impl Follower {
         if response.restart || self.pending.is_reset() || self.state.borrow().snapshot.is_empty() {
             Arc::make_mut(&mut self.origin).update(&response);
         }
+        self.are_schemas_outdated |= self.schemas_digest != response.schemas_digest;
+        self.schemas_digest = response.schemas_digest;
         self.pending.add(response);
+        self.complete().await
+    }
 
-        let revision = self.pending.revision();
+    /// Publishes the pending changes if they complete a revision, and returns that. This method is cancel safe.
+    async fn complete(&mut self) -> Result<Option<u64>, Error> {
+        let Some(revision) = self.pending.revision() else { return Ok(None) };
+        if self.are_schemas_outdated {
+            let prefix = self.state.borrow().snapshot.prefix.clone();
+            self.schemas = Arc::new(Schemas::new(self.raw.all_schemas(prefix).await?));
+            self.are_schemas_outdated = false;
+        }
         self.publish();
-        revision
+        Ok(Some(revision))
     }
 
     /// Whether the pending revision would replace the mirror's keys with those of an unrelated cluster.
@@ -213,12 +242,13 @@ impl Follower {
 
     /// Shows the pending revision, unless that would lose keys which may yet return.
     fn publish(&mut self) {
-        let Some(revision) = self.pending.revision() else { return };
+        let Some(revision) = self.pending.revision().filter(|_| !self.are_schemas_outdated) else { return };
+        let shown = self.state.borrow().snapshot.clone();
         let loses_leased_key = || match &self.layers {
             Some(layers) if !layers.stored.is_empty() => self.pending.loses_leased_key(&layers.stored),
             // A mirror that has opened from its file knows only the keys that it shows.
-            Some(layers) => self.pending.through(layers).loses_leased_key(&self.state.borrow().snapshot),
-            None => self.pending.loses_leased_key(&self.state.borrow().snapshot),
+            Some(layers) => self.pending.through(layers, &shown).loses_leased_key(&shown),
+            None => self.pending.loses_leased_key(&shown),
         };
         let ignores_file = self.is_opening && self.changes_cluster();
         if !ignores_file
@@ -229,13 +259,14 @@ impl Follower {
 
         let (is_reset, mut changes) = take(&mut self.pending).into_changes();
         if let Some(layers) = &mut self.layers {
-            changes = layers.apply(is_reset, changes);
+            changes = layers.apply(is_reset, changes, &shown, &self.schemas);
         }
         self.state.send_modify(|State { snapshot, version, .. }| {
-            if is_reset || !changes.is_empty() {
+            if is_reset || !changes.is_empty() || snapshot.schemas != self.schemas {
                 *version += 1;
             }
             snapshot.origin = Arc::clone(&self.origin);
+            snapshot.schemas = Arc::clone(&self.schemas);
             snapshot.revision = revision;
             snapshot.apply(is_reset, changes);
         });

@@ -1,14 +1,16 @@
 //! The contents of a mirror's file: [`MAGIC`], a version (1 byte), and a body.
 //!
 //! The body is a CRC-32C (4 bytes, little-endian) of the prefixes and the rest, and then a `ListResponse` in protobuf,
-//! with the [`Origin`] as a further field. Up to release 0.6, a file had only the body.
+//! with the [`Origin`] and the schemas as further fields. Up to release 0.6, a file had only the body.
 
 use std::io::{self, Read};
 
 use bytes::Bytes;
 use prost::Message;
 
-use super::{Origin, Snapshot};
+use super::Snapshot;
+use super::origin::Origin;
+use super::schemas::Schemas;
 use crate::entry::revision_of;
 use crate::{Entry, v1};
 
@@ -17,9 +19,16 @@ const MAGIC: &[u8] = b"lograft mirror\0";
 const VERSION: u8 = 1;
 const CHECKSUM_BYTES: usize = 4;
 
+#[derive(Message)]
+struct SavedSchemas {
+    #[prost(message, repeated, tag = "101")]
+    listed: Vec<v1::Schema>,
+}
+
 pub(super) fn encode(snapshot: &Snapshot, scope: &[u8]) -> Vec<u8> {
     let mut message = encode_list(snapshot.revision, snapshot.iter().map(Entry::to_wire).collect());
     message.extend(snapshot.origin.encode_to_vec());
+    message.extend(SavedSchemas { listed: snapshot.schemas.listed.clone() }.encode_to_vec());
     [MAGIC, &[VERSION], &checksum(scope, &message), &message].concat()
 }
 
@@ -39,6 +48,7 @@ pub(super) fn decode(bytes: &[u8], prefix: Bytes, scope: &[u8]) -> io::Result<Sn
     Ok(Snapshot {
         prefix,
         origin: Origin::decode(message)?.into(),
+        schemas: Schemas::new(SavedSchemas::decode(message)?.listed).into(),
         revision: revision_of(list.header),
         entries,
     })

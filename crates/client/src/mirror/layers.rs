@@ -1,10 +1,13 @@
 //! Lays the keys of further prefixes over those of a mirror.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use lograft_document::overlay;
 
 use super::Snapshot;
+use super::schemas::Schemas;
 use crate::{Change, Entry, Error};
 
 /// The prefixes of a mirror with overrides, and their keys as they are stored.
@@ -38,32 +41,84 @@ impl Layers {
         Ok((!overrides.is_empty()).then(|| Self { prefixes, stored: Snapshot::default() }))
     }
 
-    /// Applies changes of the stored keys. Returns those of the mirror's keys, which all have its own prefix.
+    /// Applies changes of the stored keys. Returns those of the mirror's keys, which all have its own prefix, and are
+    /// now as in `shown`.
+    ///
+    /// An override affects only keys that begin with the same name, so only those subtrees are merged again.
     pub(super) fn apply(
         &mut self,
         is_reset: bool,
         changes: BTreeMap<Bytes, Change>,
+        shown: &Snapshot,
+        schemas: &Arc<Schemas>,
     ) -> BTreeMap<Bytes, Change> {
-        let name_and_cause = |(key, change): (&Bytes, &Change)| {
-            let prefix = self.prefixes.iter().find(|prefix| key.starts_with(prefix))?;
-            let cause = if let Change::Delete { cause, .. } = change { *cause } else { None };
-            Some((key.slice(prefix.len()..), cause))
-        };
-        let names: Vec<_> = changes.iter().filter_map(name_and_cause).collect();
-        self.stored.apply(is_reset, changes);
+        self.stored.apply(is_reset, changes.clone());
 
-        let shown = |(name, cause): (Bytes, _)| {
-            let mut keys = self.prefixes.iter().map(|prefix| [&prefix[..], &name].concat());
-            let winner = keys.clone().rev().find_map(|key| self.stored.get(key));
-            let key = Bytes::from(keys.next().expect("a mirror should have a prefix"));
-            let deletion = || Change::Delete { key: key.clone(), revision: 0, cause };
-            let set = |winner: &Entry| {
-                let mut entry = winner.clone();
-                entry.key = key.clone();
-                Change::Set(entry)
-            };
-            (key.clone(), winner.map_or_else(deletion, set))
-        };
-        names.into_iter().map(shown).collect()
+        let mut subtrees = BTreeSet::new();
+        let mut causes = BTreeMap::new();
+        let mut own = BTreeMap::new();
+        for (key, change) in changes {
+            let Some((layer, name)) = self.split(&key) else { continue };
+            if layer == 0 && !self.is_overridden(&first_name(&name)) {
+                own.insert(key, change);
+                continue;
+            }
+            subtrees.insert(first_name(&name));
+            if let Change::Delete { cause, .. } = change {
+                causes.insert(self.key(0, &name), cause);
+            }
+        }
+        // A schema decides whether a null removes a mapping.
+        if *schemas != shown.schemas {
+            let names = self.stored.iter().filter_map(|entry| self.split(&entry.key));
+            subtrees.extend(names.filter(|(layer, _)| *layer > 0).map(|(_, name)| first_name(&name)));
+        }
+
+        for name in subtrees {
+            let merged = self.merged(&name, schemas);
+            let root = self.key(0, &name);
+            for old in shown.subtree(&root).filter(|old| !is_reset && !merged.contains_key(old.key())) {
+                let cause = causes.get(old.key()).copied().flatten();
+                own.insert(old.key.clone(), Change::Delete { key: old.key.clone(), revision: 0, cause });
+            }
+            let changed = merged.into_iter().filter(|(key, entry)| is_reset || shown.get(key) != Some(entry));
+            own.extend(changed.map(|(key, entry)| (key, Change::Set(entry))));
+        }
+        own
     }
+
+    /// Returns the layer of a stored key, and the rest of the key.
+    fn split(&self, key: &Bytes) -> Option<(usize, Bytes)> {
+        let layer = self.prefixes.iter().position(|prefix| key.starts_with(prefix))?;
+        Some((layer, key.slice(self.prefixes[layer].len()..)))
+    }
+
+    fn key(&self, layer: usize, name: &[u8]) -> Bytes {
+        [&self.prefixes[layer][..], name].concat().into()
+    }
+
+    fn is_overridden(&self, name: &[u8]) -> bool {
+        (1..self.prefixes.len()).any(|layer| self.stored.subtree(&self.key(layer, name)).next().is_some())
+    }
+
+    /// Returns the keys that the mirror shows for one name and its folder.
+    fn merged(&self, name: &[u8], schemas: &Schemas) -> BTreeMap<Bytes, Entry> {
+        let keys_of = |layer: usize| {
+            let renamed = |stored: &Entry| {
+                let mut entry = stored.clone();
+                entry.key = self.key(0, &stored.key[self.prefixes[layer].len()..]);
+                (entry.key.clone(), entry)
+            };
+            self.stored.subtree(&self.key(layer, name)).map(renamed).collect()
+        };
+        let mut merged = keys_of(0);
+        for layer in 1..self.prefixes.len() {
+            overlay(&self.prefixes[0], &mut merged, keys_of(layer), schemas.parsed());
+        }
+        merged
+    }
+}
+
+fn first_name(path: &Bytes) -> Bytes {
+    path.slice(..path.iter().position(|byte| *byte == b'/').unwrap_or(path.len()))
 }

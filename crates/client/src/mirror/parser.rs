@@ -14,7 +14,6 @@ use tokio::sync::watch;
 
 use super::{Mirror, MirrorRequest, Snapshot, State};
 use crate::lifetime::Task;
-use crate::nested::Document;
 use crate::retry::Retry;
 use crate::{Entry, Error};
 
@@ -192,7 +191,8 @@ fn copy_status<T>(source: &State, target: &mut State<T>) {
 fn rejection(rejected: &Snapshot, why: &str, valid: Option<&Snapshot>) -> Error {
     let mut message = format!("revision {} is invalid: {why}", rejected.revision);
     if let Some(valid) = valid {
-        let differs = |key: &&[u8]| rejected.get(key).map(Entry::value) != valid.get(key).map(Entry::value);
+        let contents = |entry: &Entry| (entry.clone().into_value(), entry.value_type().kind());
+        let differs = |key: &&[u8]| rejected.get(key).map(contents) != valid.get(key).map(contents);
         let changed: BTreeSet<_> =
             rejected.iter().chain(valid.iter()).map(Entry::key).filter(differs).collect();
         let mut names: Vec<_> =
@@ -211,7 +211,7 @@ fn rejection(rejected: &Snapshot, why: &str, valid: Option<&Snapshot>) -> Error 
 
 fn deserialize<T: DeserializeOwned>(snapshot: &Snapshot) -> Result<T, String> {
     let document = snapshot.document().map_err(|error| error.to_string())?;
-    serde_path_to_error::deserialize(&document).map_err(|error| {
+    snapshot.deserialize(&document).map_err(|error| {
         let problem = match error.inner() {
             name @ (Mismatch::MissingField(_) | Mismatch::UnknownField(_)) => name.to_string(),
             Mismatch::InvalidType { expected, .. } => format!("expected {expected}"),
@@ -223,9 +223,9 @@ fn deserialize<T: DeserializeOwned>(snapshot: &Snapshot) -> Result<T, String> {
         let mut field = Vec::new();
         let mut part = Some(&document);
         for segment in error.path() {
-            let Some(Document::Folder(members)) = part else { break };
+            let Some(collection) = part.filter(|part| part.text().is_none()) else { break };
             let name = segment.to_string();
-            part = members.get(name.trim_matches(['[', ']']));
+            part = collection.get(name.trim_matches(['[', ']']));
             field.push(name);
         }
         if field.is_empty() { problem } else { format!("{}: {problem}", field.join(".")) }

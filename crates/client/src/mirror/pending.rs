@@ -65,8 +65,11 @@ impl Pending {
     }
 
     /// Returns the changes that a mirror with these layers would show.
-    pub(super) fn through(&self, layers: &Layers) -> Self {
-        Self { changes: layers.clone().apply(self.is_reset, self.changes.clone()), ..*self }
+    pub(super) fn through(&self, layers: &Layers, shown: &Snapshot) -> Self {
+        Self {
+            changes: layers.clone().apply(self.is_reset, self.changes.clone(), shown, &shown.schemas),
+            ..*self
+        }
     }
 
     /// Whether the changes take a leased key of `shown` away from its owner, or back to an earlier write.
@@ -200,11 +203,11 @@ mod tests {
         let mut shown = Snapshot::default();
         shown.apply(true, received(true, vec![set("app/k")]).into_changes().1);
 
-        assert!(!received(true, vec![set("canary/k")]).through(&layers).loses_leased_key(&shown));
-        assert!(received(true, vec![set("canary/other")]).through(&layers).loses_leased_key(&shown));
+        assert!(!received(true, vec![set("canary/k")]).through(&layers, &shown).loses_leased_key(&shown));
+        assert!(received(true, vec![set("canary/other")]).through(&layers, &shown).loses_leased_key(&shown));
         let cause = v1::DeleteCause::Revoked.into();
         let unlisted = v1::Event { r#type: Type::Delete.into(), cause, ..set("canary/k") };
-        assert!(!received(true, vec![unlisted]).through(&layers).loses_leased_key(&shown));
+        assert!(!received(true, vec![unlisted]).through(&layers, &shown).loses_leased_key(&shown));
     }
 
     #[test]

@@ -1,13 +1,15 @@
 //! A stream with one watch, which its client can resume on any node from the position of a batch.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream, StreamExt};
-use lograft_kv::{ChangeBatch, EventFilter, KeyRange, Position, Watcher};
+use lograft_kv::{ChangeBatch, EventFilter, KeyRange, Position, Schema, Watcher};
 use lograft_node::Header;
 use lograft_types::Revision;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until, timeout_at};
+use twox_hash::XxHash3_64;
 
 use super::driver::{Step, Watch};
 use super::{compacted, copy_range, lagging, size_bytes};
@@ -59,6 +61,8 @@ pub struct WatchBatch {
     pub lineage: u64,
     /// If the watch starts over, the clusters from whose data this one was restored or recovered.
     pub ancestors: Vec<lograft_types::Instance>,
+    /// A hash of the schemas that apply to the first range, and that the caller may read; 0 if there are none.
+    pub schemas_digest: u64,
     /// How many ranges the request has named.
     pub ranges: usize,
     /// The changes, and the watch's resume position after them.
@@ -128,6 +132,8 @@ impl Service {
         let single = SingleWatch {
             watch,
             ranges: ranges.len(),
+            first_range: ranges[0].clone(),
+            schemas: (0, 0),
             sends_progress: options.progress,
             sent_at: None,
             is_caught_up: false,
@@ -143,6 +149,9 @@ impl Service {
 struct SingleWatch {
     watch: Watch,
     ranges: usize,
+    first_range: KeyRange,
+    /// The hash of all schemas, and the [digest](WatchBatch::schemas_digest) that was computed from them.
+    schemas: (u128, u64),
     sends_progress: bool,
     /// When the last batch was built; `None` before the first.
     sent_at: Option<Instant>,
@@ -178,11 +187,30 @@ impl SingleWatch {
             header,
             lineage,
             ancestors,
+            schemas_digest: self.schemas_digest(),
             ranges: self.ranges,
             is_resumable,
             size_bytes: size_bytes(&changes.changes),
             changes,
         })
+    }
+
+    fn schemas_digest(&mut self) -> u64 {
+        let Watch { service, context, .. } = &self.watch;
+        let all = self.watch.feed().schemas();
+        if all.hash() != self.schemas.0 {
+            let may_read = |schema: &&Arc<Schema>| {
+                service.may_watch(context, &KeyRange::prefix(&schema.prefix.clone().into()))
+            };
+            let digest = all.within(&self.first_range).filter(may_read).fold(0, |digest, schema| {
+                let texts = [&schema.prefix, &schema.overrides, &schema.json];
+                texts
+                    .iter()
+                    .fold(digest, |digest, text| XxHash3_64::oneshot_with_seed(digest, text.as_bytes()))
+            });
+            self.schemas = (all.hash(), digest);
+        }
+        self.schemas.1
     }
 
     async fn next_changes(&mut self) -> Result<(ChangeBatch, ResponsePermit), Error> {

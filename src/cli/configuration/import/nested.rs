@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use lograft_client::nested::{Document, is_exact, is_index, is_typed};
 use lograft_document::{MAX_DEPTH, Member, Node};
+use lograft_types::nested::{Document, is_exact, is_index, is_typed};
 use serde::de::IgnoredAny;
 use serde_json::Value;
 
@@ -16,7 +16,7 @@ use crate::cli::configuration::history::prefix_flag;
 use crate::cli::exit::print_first;
 
 // An import reads back whatever an export writes.
-const _: () = assert!(lograft_client::nested::MAX_DEPTH <= MAX_DEPTH);
+const _: () = assert!(lograft_types::nested::MAX_DEPTH <= MAX_DEPTH);
 
 /// Whether a document holds a scalar for which `test` is true.
 fn has_scalar(node: &Node, test: fn(&Node) -> bool) -> bool {

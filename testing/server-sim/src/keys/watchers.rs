@@ -259,6 +259,7 @@ fn parse_sse_event(fields: &BTreeMap<String, String>, from_revision: u64) -> v1:
         ancestors: Vec::new(),
         lineage_id: 0,
         more_prefixes: 0,
+        schemas_digest: 0,
         header: None,
         events: data["events"].as_array().into_iter().flatten().map(event).collect(),
         coalesced: data["coalesced"] == true,
