@@ -17,7 +17,9 @@ pub fn to_object<'py>(py: Python<'py>, document: &Document) -> PyResult<Bound<'p
         Document::Typed(Kind::Boolean, text) => text.eq_ignore_ascii_case("true").into_bound_py_any(py),
         Document::Typed(Kind::Json, json) => loads(json),
         Document::Typed(Kind::Number, text) => match Number::parse(text) {
-            Some(Number::Json(json)) if json.contains(['.', 'e', 'E']) => json.parse::<f64>()?.into_bound_py_any(py),
+            Some(Number::Json(json)) if json.contains(['.', 'e', 'E']) => {
+                json.parse::<f64>()?.into_bound_py_any(py)
+            }
             Some(Number::Json(json)) => py.get_type::<PyInt>().call1((json,)),
             Some(Number::NotFinite(number)) => number.into_bound_py_any(py),
             None => text.into_bound_py_any(py),

@@ -100,7 +100,7 @@ async fn the_server_an_export_and_a_mirror_read_untyped_text_by_the_same_schema(
     let saved = store.dir.path().join("saved");
     drop(store.client.mirror("app/").file(&saved).await.expect("a mirror"));
     let port = TcpListener::bind("127.0.0.1:0").await.expect("a port").local_addr().expect("an address");
-    let cut_off = Client::builder().endpoints(port.to_string()).timeout(Duration::from_millis(100));
+    let cut_off = Client::builder().endpoints(&port.to_string()).timeout(Duration::from_millis(100));
     let offline = cut_off.build().expect("a client").mirror("app/").file(&saved).parse::<Value>().await;
     assert_eq!(*offline.expect("a mirror").value(), expected);
 
