@@ -1,5 +1,7 @@
 //! History through the command line: reads at past revisions, `history`, `diff`, `undo` and `compact`.
 
+mod schemas;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::time::Duration;

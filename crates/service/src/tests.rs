@@ -604,9 +604,9 @@ async fn a_large_write_waits_for_memory_before_it_is_applied() {
 async fn a_large_transaction_is_proposed_once() {
     let fixture = Fixture::new(LONG_MS).await;
     let value = Some(vec![0; 1 << 20].into());
-    let mut success =
-        vec![Op::Set { key: "k".into(), value, lease: Attachment::None, value_type: None, prev_kv: false }];
-    success.resize(5, Op::Get { key: "k".into() });
+    let mut success = vec![Op::Get { key: "k".into() }; 5];
+    success[0] =
+        Op::Set { key: "k".into(), value, lease: Attachment::None, value_type: None, prev_kv: false };
     let txn = Txn { success, ..Txn::default() };
     let context = fixture.context("").await;
     let reply = fixture.service.txn(&context, txn, None, Consistency::Linearizable).await.unwrap();

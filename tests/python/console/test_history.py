@@ -176,3 +176,18 @@ def test_lock_keys_can_be_hidden(page, cluster):
     until("all changes", lambda: len(page.all(".change")) == 3)
     page.click(".check")
     until("no lock", lambda: page.texts(".change-key") == ["hidden/key"])
+
+
+def test_the_deletion_of_a_schema_is_listed_and_undone(page, cluster):
+    cluster.http("PUT", "/v1/schemas?prefix=guarded/", b'{"properties": {"limit": {"type": "integer"}}}')
+    deleted = cluster.http("POST", "/v1/apply", {"delete_schema": "guarded/", "message": "in my way"})
+    revision = deleted["header"]["revision"]
+    page.open("history/guarded/")
+    until("the changes", lambda: actions(page) == ["Deleted", "Created"])
+    assert page.texts(".revision-message") == ["in my way"]
+    page.press(f"Diff of the schema of guarded/ at revision {revision}")
+    page.wait_for_text(".diff", "integer")
+    page.press(f"Undo revision {revision}")
+    page.wait_for_text(".plan", "the schema of guarded/")
+    page.press("Revert 1 schema")
+    until("the undo", lambda: actions(page) == ["Created", "Deleted", "Created"])
