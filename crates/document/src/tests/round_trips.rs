@@ -62,6 +62,9 @@ fn a_value_keeps_its_spelling_in_the_store_and_its_meaning_in_each_format() {
         ("5.", "5.0", "5.0"),
         ("1e-7", "1e-7", "1.0e-7"),
         ("2.5E3", "2.5E3", "2.5e+3"),
+        ("+1E3", "1E3", "1.0e+3"),
+        (".5e-3", "0.5e-3", "0.5e-3"),
+        ("5.E3", "5.0E3", "5.0e+3"),
         (
             "123456789012345678901234567890",
             "123456789012345678901234567890",
@@ -82,6 +85,12 @@ fn a_value_keeps_its_spelling_in_the_store_and_its_meaning_in_each_format() {
     {
         assert_eq!(Number::parse(text), None, "{text:?}");
     }
+}
+
+#[test]
+fn a_validator_gets_the_nearest_number_for_an_infinity_and_text_for_nan() {
+    let checked = document(&import("{high: .inf, low: -.inf, neither: .nan}"), &[]).to_value();
+    assert_eq!(checked, json!({"high": f64::MAX, "low": f64::MIN, "neither": ".nan"}));
 }
 
 #[test]

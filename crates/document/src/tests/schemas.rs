@@ -28,6 +28,8 @@ fn untyped_text_is_read_as_the_schema_asks() {
         (json!({"type": ["object", "string"]}), r#"{"a":1}"#, Some(Kind::Text)),
         (json!({"enum": [1, "2"]}), "1", Some(Kind::Number)),
         (json!({"enum": [1, "2"]}), "2", Some(Kind::Text)),
+        (json!({"enum": [0.5, 1.0]}), "1", Some(Kind::Number)),
+        (json!({"const": 1}), "1.0", Some(Kind::Number)),
         (json!({"maximum": 9}), "10.50", Some(Kind::Number)),
         (json!({"maxLength": 1}), "10", Some(Kind::Text)),
         (json!({"allOf": [{"type": ["string", "integer"]}, {"type": "string"}]}), "10", Some(Kind::Text)),
@@ -57,6 +59,16 @@ fn an_inherited_type_gives_way_to_the_schema_and_a_stated_one_does_not() {
     assert_eq!(after("key: 1", "key=4.5", &either), json!("4.5"));
     assert_eq!(after("key: null", "key=", &either), json!(""));
     assert_eq!(after("key: '4'", "other=1", &auto), json!("4"));
+}
+
+#[test]
+fn an_untyped_key_among_imported_ones_is_read_by_the_schema() {
+    let schemas = member(&json!({"additionalProperties": {"type": "string"}}));
+    for name in ["first", "middle", "the_last"] {
+        let mut keys = import("key: {host: a, site: b}");
+        keys.extend(plain(&format!("key/{name}=1")));
+        assert_eq!(document(&keys, &schemas).to_value()["key"][name], json!("1"), "{name}");
+    }
 }
 
 #[test]
@@ -113,12 +125,14 @@ fn indexes_form_a_list_where_the_schema_has_one() {
 
 #[test]
 fn a_schema_applies_wherever_the_prefix_of_the_document_lies() {
-    let hosts = json!({"type": "array", "items": {"properties": {"pin": {"type": "string"}}}});
+    let hosts = json!({"type": "array", "items": {"properties": {"pin": {"type": "string"}, "port": {"type": "integer"}}}});
     let schemas = schema(&json!({"properties": {"hosts": hosts}}));
     for (key, prefix, pointer, expected) in [
         ("app/hosts/0/pin", "", "/app/hosts/0/pin", json!("1")),
         ("app/hosts/0/pin", "app/hosts/", "/0/pin", json!("1")),
         ("app/hosts/0/pin", "app/hosts/0/", "/pin", json!("1")),
+        ("app/hosts/0/port", "app/hosts/0/", "/port", json!(1)),
+        ("canary/a/hosts/0/port", "canary/a/hosts/0/", "/port", json!(1)),
         ("canary/a/hosts/0/pin", "canary/", "/a/hosts/0/pin", json!("1")),
         ("canary/a/hosts/0/pin", "canary/a/", "/hosts/0/pin", json!("1")),
         ("apple/hosts/0/pin", "", "/apple/hosts/0/pin", json!(1)),
@@ -154,7 +168,14 @@ fn a_null_that_the_schema_refuses_is_no_key() {
 fn references_are_resolved_within_the_schema_and_never_loaded() {
     let db = json!({"$id": "db.json", "properties": {"pin": {"$ref": "#pin"}}, "$defs": {"a": {"$anchor": "pin", "type": "string"}}});
     let bundle = json!({"$id": "https://example.org/app.json", "properties": {"db": {"$ref": "db.json"}}, "$defs": {"db": db}});
-    assert_eq!(document(&plain("db/pin=1"), &schema(&bundle)).to_value(), json!({"db": {"pin": "1"}}));
+    let inline = json!({"$id": "https://example.org/app.json", "properties": {"db": db}});
+    for root in [bundle, inline] {
+        assert_eq!(
+            document(&plain("db/pin=1"), &schema(&root)).to_value(),
+            json!({"db": {"pin": "1"}}),
+            "{root}"
+        );
+    }
 
     let unknown = json!({"$schema": "https://example.org/meta", "additionalProperties": {"type": "string"}});
     assert_eq!(document(&plain("a=1"), &schema(&unknown)).to_value(), json!({"a": "1"}));
