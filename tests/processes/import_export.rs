@@ -6,6 +6,7 @@ mod files;
 mod mistakes;
 mod schemas;
 mod settings;
+mod verdicts;
 mod workflow;
 
 use std::collections::BTreeMap;

@@ -9,6 +9,7 @@ mod keys;
 mod lease;
 mod reasons;
 mod schema_history;
+mod schema_turns;
 mod schemas;
 mod stale_auth;
 mod ttl;

@@ -61,7 +61,7 @@ pub use store::Store;
 pub use store::apply::{ApplyError, DecodedEntry};
 pub use store::browse::{LockCandidate, TreeEntry};
 pub use store::capacity::{Capacity, MIN_HISTORY_BYTES, StateMemory};
-pub use store::checks::Rehearsal;
+pub use store::checks::{Rehearsal, Retry};
 pub use store::cluster_state::{Publication, PublishedMember};
 pub use store::import::{Import, ImportedChange, ImportedPairs};
 pub use store::lines::{BlockCheck, StoreBlock, StoreCheck, StoreLines};

@@ -73,7 +73,7 @@ pub struct Store {
     auth: AuthState,
     schemas: Schemas,
     cluster: ClusterState,
-    outdated_checks: u64,
+    retries: checks::Retries,
     /// See [`Self::set_early_level`]. It is not part of the state.
     early_level: Option<u32>,
     /// The changes of the command that is being applied. Empty between commands.
@@ -123,7 +123,7 @@ impl Store {
             auth: AuthState::default(),
             schemas: Schemas::default(),
             cluster: ClusterState::default(),
-            outdated_checks: 0,
+            retries: checks::Retries::default(),
             early_level: None,
             changes: Vec::new(),
             deletions_bytes: Some(u64::MAX),

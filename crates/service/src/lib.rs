@@ -193,6 +193,7 @@ impl Service {
             requires_auth,
             buffer_sizes,
         } = config;
+        let checks = schema::Checks::new(&handle.admission().free_memory, &buffer_sizes);
         let node = Arc::new(NodeClient::new(handle, requires_auth));
         let audit = Arc::new(Audit::new(audit_log, Arc::clone(&node)));
         Self(Arc::new(Parts {
@@ -207,7 +208,7 @@ impl Service {
             backups: Arc::new(Semaphore::new(MAX_BACKUPS)),
             undos: Pool::new(data::undo::UNDOS_PER_TENANT),
             counts: data::range::counts::RecentCounts::default(),
-            checks: schema::Checks::default(),
+            checks,
             logins: access::login::Logins::new(),
             sessions: access::session::Sessions::default(),
             token_removal: tokio::sync::Mutex::default(),

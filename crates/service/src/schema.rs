@@ -2,87 +2,131 @@
 //!
 //! The node that receives such a write rehearses it in a view, validates the result on an offload thread, and adds a
 //! [`Check`](lograft_kv::Check). The state machine refuses the write if the schema or its keys have changed since, and
-//! the node then starts again. Its own writers take turns, so only those at other members can come between.
+//! the node then starts again. Writers [take turns](turns), so that none has to do so for long.
 
+#[cfg(feature = "schemas")]
+mod cache;
+#[cfg(feature = "schemas")]
 mod documents;
-#[cfg(feature = "schemas")]
-mod reading;
-#[cfg(all(test, feature = "schemas"))]
-mod tests;
-#[cfg(feature = "schemas")]
-mod validator;
 #[cfg(not(feature = "schemas"))]
 #[path = "schema/no_validator.rs"]
+mod documents;
+mod effort;
+#[cfg(feature = "schemas")]
+mod footprint;
+#[cfg(feature = "schemas")]
+mod formats;
+#[cfg(feature = "schemas")]
+mod layers;
+#[cfg(feature = "schemas")]
+mod meter;
+#[cfg(feature = "schemas")]
+mod refusal;
+#[cfg(all(test, feature = "schemas"))]
+mod tests;
+mod turns;
+#[cfg(feature = "schemas")]
 mod validator;
+#[cfg(feature = "schemas")]
+mod violations;
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use bytes::Bytes;
-use lograft_kv::{Command, Effect, KeyRange, Op, Refusal, Rehearsal, RequestMark, Schema, Schemas, Txn};
-use lograft_node::config::limits::MAX_LIST_BYTES;
+use lograft_admission::free_memory::{FreeMemory, Tenure};
+use lograft_admission::tenants::Pool;
+use lograft_kv::{
+    Check, Command, Effect, KeyRange, Op, Refusal, Rehearsal, RequestMark, Schema, Schemas, Store, Txn,
+};
+use lograft_node::config::limits::{MAX_LIST_BYTES, MIB};
+use lograft_node::space::buffer_sizes::BufferSizes;
 use lograft_node::{Consistency, Limits};
 use lograft_os::sync::lock;
 use lograft_types::level::Feature;
-use lograft_types::{MAX_SCHEMA_BYTES, Reason, quote};
-use tokio::time::{Instant, sleep, timeout_at};
+use lograft_types::{Reason, Revision, quote, schema_text};
+use tokio::time::{Instant, timeout_at};
 
 use crate::access::authorizer::Permission;
 use crate::node_client::view::View;
 use crate::offload::search;
 use crate::{Error, Listed, Reply, RequestContext, Service, validate};
 use documents::Validators;
+use effort::Effort;
+use turns::Turns;
 
-/// With this many turns, a node forgets the idle ones, which bounds the compiled schemas that it keeps.
-const MAX_TURNS: usize = 64;
+/// The memory of the checks while none is free. It is enough for a document of a few thousand keys.
+const CHECKS_FLOOR_BYTES: usize = 4 * MIB;
 
-/// A node that has come between the check and the write of another pauses for up to this many of its own attempts.
-/// Otherwise the writers at the leader, who are the quickest, would always come first.
-const COURTESY: u32 = 4;
+/// The validators that a node keeps take a sixteenth of its memory limit, and at most this.
+const MAX_VALIDATORS_BYTES: usize = 64 * MIB;
 
 /// What a node remembers between the writes under schemas.
-#[derive(Default)]
 pub(crate) struct Checks {
     /// The schemas of the last view that a check has used.
     known: Mutex<Schemas>,
-    /// By prefix.
-    turns: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<Turn>>>>,
-}
-
-#[derive(Default)]
-struct Turn {
-    validators: Validators,
-    /// [`Store::outdated_checks`](lograft_kv::Store::outdated_checks) at the last attempt.
-    outdated_checks: u64,
-    last_attempt: Duration,
+    turns: Turns,
+    validators: Arc<Validators>,
+    memory: Arc<FreeMemory>,
+    /// The memory of the checks that are running.
+    pool: Arc<Pool>,
 }
 
 impl Checks {
+    pub(crate) fn new(memory: &Arc<FreeMemory>, sizes: &BufferSizes) -> Self {
+        // A result may take a 64th of the memory limit.
+        let validators_bytes = sizes.result_bytes.saturating_mul(4).min(MAX_VALIDATORS_BYTES);
+        Self {
+            known: Mutex::default(),
+            turns: Turns::default(),
+            validators: Arc::new(Validators::new(memory, validators_bytes)),
+            memory: Arc::clone(memory),
+            pool: memory.pool(Tenure::Brief, FreeMemory::ANY_BYTES, CHECKS_FLOOR_BYTES),
+        }
+    }
+
     /// Returns the first prefix for which a command probably needs a check.
     pub(crate) fn expected_prefix(&self, command: &Command) -> Option<String> {
         let known = lock(&self.known);
-        let schema = command
-            .schemas()
-            .first()
-            .or_else(|| known.written_by(command).first().map(|schema| &***schema))?;
-        Some(schema.prefix.clone())
-    }
-
-    fn turn(&self, command: &Command) -> Arc<tokio::sync::Mutex<Turn>> {
-        let prefix = self.expected_prefix(command).unwrap_or_default();
-        let mut turns = lock(&self.turns);
-        if turns.len() >= MAX_TURNS && !turns.contains_key(&prefix) {
-            turns.retain(|_, turn| Arc::strong_count(turn) > 1);
-        }
-        Arc::clone(turns.entry(prefix).or_default())
+        let written = || known.written_by(command).first().map(|schema| &***schema);
+        Some(command.schemas().first().or_else(written)?.prefix.clone())
     }
 }
 
-/// Checks what a schema's request alone shows.
-pub(crate) fn check_shape(schema: &Schema, limits: &Limits) -> Result<(), Error> {
+/// A rehearsed command, and what its check needs.
+#[cfg_attr(not(feature = "schemas"), allow(dead_code, reason = "only a validator looks at the keys"))]
+struct Write<'a> {
+    command: &'a Command,
+    before: &'a Store,
+    after: &'a Store,
+    /// Whether the caller may read all keys with a prefix.
+    may_read: &'a dyn Fn(&[u8]) -> bool,
+    /// The revision at which an earlier attempt was found to fit, under the same schemas and with the same branches.
+    checked_at: Option<Revision>,
+    /// The size limit of a document.
+    max_bytes: usize,
+    effort: &'a Effort,
+}
+
+impl Write<'_> {
+    /// The schemas whose keys the command may write, and those that it sets.
+    fn schemas(&self) -> Vec<&Arc<Schema>> {
+        let schemas = self.after.schemas();
+        let mut found = schemas.written_by(self.command);
+        found.retain(|schema| !self.sets(schema));
+        let set = self.command.schemas().iter().filter_map(|set| schemas.get(&set.prefix));
+        found.extend(set.filter(|schema| self.sets(schema)));
+        found
+    }
+
+    fn sets(&self, schema: &Schema) -> bool {
+        self.command.schemas().contains(schema)
+    }
+}
+
+/// Checks what a schema's request alone shows. Drops the white space of a schema that is too large with it.
+pub(crate) fn check_shape(schema: &mut Schema, limits: &Limits) -> Result<(), Error> {
     let Schema { prefix, overrides, json } = schema;
-    for (field, folder) in [("prefix", prefix), ("overrides", overrides)] {
+    for (field, folder) in [("prefix", &*prefix), ("overrides", &*overrides)] {
         validate::bound(field, folder.as_bytes(), limits)?;
         if !folder.ends_with('/') && (field == "prefix" || !folder.is_empty()) {
             return Err(Error::invalid(format!(
@@ -91,10 +135,8 @@ pub(crate) fn check_shape(schema: &Schema, limits: &Limits) -> Result<(), Error>
             )));
         }
     }
-    if json.len() > MAX_SCHEMA_BYTES {
-        let why = format!("the schema is {} bytes, the limit is {MAX_SCHEMA_BYTES}", json.len());
-        return Err(Error::rejected(Reason::InvalidSchema, why));
-    }
+    let stored = schema_text::within_limit(std::mem::take(json));
+    *json = stored.map_err(|why| Error::rejected(Reason::InvalidSchema, why))?;
     Ok(())
 }
 
@@ -152,7 +194,7 @@ impl Service {
             self.0.authorizer.authorize_in(context, view.keys.enabled_access(), Permission::Read(&range))?;
         }
         let header = view.header;
-        let effect = self.validate(context, view, command, &mut Validators::default()).await?.effect;
+        let effect = self.validate(context, view, command, None).await?.effect;
         Ok(Reply { header, value: effect })
     }
 
@@ -167,7 +209,8 @@ impl Service {
             Err(Failure::Other(error)) => return Err(error),
             Err(Failure::UnlessApplied(error)) => error,
         };
-        // A write that was applied may no longer fit. Without a check, the state machine returns only its record.
+        // A write that was applied may no longer fit. Without a check, the state machine returns only its record. The
+        // other members also stop waiting for a write that has lost.
         let reply = self.submit(context, command).await?;
         if matches!(reply.value, Effect::Refused(Refusal::Unchecked)) { Err(error) } else { Ok(reply) }
     }
@@ -179,10 +222,11 @@ impl Service {
     ) -> Result<Reply<Effect>, Failure> {
         let checks = &self.0.checks;
         let too_late = || Failure::Other((&Refusal::Unchecked).into());
-        let turn = checks.turn(command);
+        let turn = checks.turns.of(checks.expected_prefix(command).unwrap_or_default());
         let mut turn = timeout_at(context.deadline, turn.lock()).await.map_err(|_| too_late())?;
         let mut command = command.clone();
         let mut has_waited = false;
+        let mut outdated = None;
         // A write that is submitted at the last moment would have an unknown outcome.
         while Instant::now() + turn.last_attempt.min(context.request_timeout / 10) < context.deadline {
             let begun = Instant::now();
@@ -191,20 +235,22 @@ impl Service {
             let view = view.map_err(|denial| Failure::Other(Error::from(denial).not_applied()))?;
             lock(&checks.known).clone_from(view.schemas(ForValidation(())));
 
-            let outdated_checks = std::mem::replace(&mut turn.outdated_checks, view.outdated_checks());
-            if !std::mem::replace(&mut has_waited, true) && outdated_checks < turn.outdated_checks {
+            let ahead = turn.awaited(view.store(ForValidation(())).retries_ahead(&command));
+            if !has_waited && !ahead.is_empty() {
                 drop(view);
-                let pause = (turn.last_attempt * COURTESY).min(context.request_timeout / 10);
-                sleep(pause.mul_f64(rand::random())).await;
+                turn.give_way(self, context, ahead).await;
+                has_waited = true;
                 continue;
             }
 
             let mark =
                 RequestMark::for_command(command.split_user().0.map_or("", |user| user.user()), &command);
-            let may_be_retry = mark.is_some_and(|mark| view.may_have_applied(&mark));
-            let invalid = if may_be_retry { Failure::UnlessApplied } else { Failure::Other };
-            let rehearsal = self.validate(context, view, command.clone(), &mut turn.validators).await;
-            let Verdict { effect, check } = rehearsal.map_err(invalid)?;
+            let is_known = outdated.is_some() || mark.is_some_and(|mark| view.may_have_applied(&mark));
+            let invalid = if is_known { Failure::UnlessApplied } else { Failure::Other };
+            let rehearsal = self.validate(context, view, command.clone(), outdated).await;
+            let Verdict { effect, check } = rehearsal.map_err(|error| {
+                if Instant::now() < context.deadline { invalid(error) } else { Failure::Other(error) }
+            })?;
             // The refusal may not last until the write is applied, and nothing has been validated.
             if let Effect::Refused(refusal) = effect {
                 return Err(invalid(self.refusal_error(&refusal)));
@@ -215,40 +261,54 @@ impl Service {
             if !matches!(reply.value, Effect::Refused(Refusal::Unchecked)) {
                 return Ok(reply);
             }
+            outdated = Some(check);
+            has_waited = false;
         }
         Err(too_late())
     }
 
-    /// Rehearses a command, and fails if a schema does not allow its result.
+    /// Rehearses a command, and fails if a schema does not allow its result. `outdated` is the check of the last attempt.
     async fn validate(
         &self,
         context: &RequestContext,
         view: View,
         command: Command,
-        validators: &mut Validators,
+        outdated: Option<Check>,
     ) -> Result<Verdict, Error> {
+        let checks = &self.0.checks;
+        let validators = Arc::clone(&checks.validators);
         let max_bytes = self.limits().max_request_bytes;
-        let mut moved = std::mem::take(validators);
+        let (effort, _interest) = Effort::new(&checks.memory, &checks.pool, context.reservation.tenant());
         let work = move || {
-            let Rehearsal { store, effect, check } = view.rehearse(ForValidation(()), &command);
-            let is_refused = matches!(effect, Effect::Refused(_));
-            let result = if is_refused { Ok(()) } else { moved.check(&view, &store, &command, max_bytes) };
-            (result.map(|()| Verdict { effect, check }), moved)
+            let before = view.store(ForValidation(()));
+            let Rehearsal { store, effect, check } = before.rehearse(view.user(), &command);
+            let write = Write {
+                command: &command,
+                before,
+                after: &store,
+                may_read: &|prefix| view.may_read(prefix),
+                checked_at: outdated.and_then(|outdated| outdated.revision_if_like(check)),
+                max_bytes,
+                effort: &effort,
+            };
+            if !matches!(effect, Effect::Refused(_)) {
+                documents::check(&write, &validators)?;
+            }
+            Ok(Verdict { effect, check })
         };
-        let result;
-        (result, *validators) = search(context, usize::MAX, work).await?;
-        result
+        let verdict = timeout_at(context.deadline, search(context, usize::MAX, work)).await;
+        verdict.map_err(|_| effort::timed_out())??
     }
 }
 
 /// A rehearsal whose result fits its schemas, or is a refusal.
 struct Verdict {
     effect: Effect,
-    check: lograft_kv::Check,
+    check: Check,
 }
 
 enum Failure {
-    /// The write must not be applied now, but an earlier attempt may have been.
+    /// The write must not be applied now, but an earlier attempt may have been, or has lost.
     UnlessApplied(Error),
     /// Any other error.
     Other(Error),

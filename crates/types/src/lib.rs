@@ -25,6 +25,7 @@ mod names;
 pub mod nested;
 mod quoting;
 mod reason;
+pub mod schema_text;
 pub mod secret;
 pub mod text;
 pub mod token;
@@ -343,7 +344,7 @@ pub const MAX_APPLIED_KEYS: usize = 10_000;
 /// The most schemas that one `Kv.Apply` sets or deletes.
 pub const MAX_APPLIED_SCHEMAS: usize = 1000;
 
-/// The size of one schema.
+/// The size of one schema, [without its white space](schema_text).
 pub const MAX_SCHEMA_BYTES: usize = 256 << 10;
 
 /// The metadata of a log entry. The Raft core sees only this, never the payload.

@@ -1,11 +1,12 @@
 //! `lograft schema`: the JSON Schemas of prefixes.
 
+use std::io;
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 use clap::builder::NonEmptyStringValueParser;
 use lograft_client::{Client, Error, Reason, v1};
-use lograft_types::MAX_SCHEMA_BYTES;
+use lograft_types::schema_text;
 use lograft_types::text::{self, Limit};
 use serde_json::json;
 
@@ -15,14 +16,17 @@ use crate::cli::render::{self, cell, line, table};
 use crate::cli::subcommands::{INTERRUPTED_WRITE, client, read_input, run};
 use crate::cli::terminal::output::{self, quoted};
 
+/// The limit of the schema itself does not count white space.
+const FILE_LIMIT: Limit = Limit { name: "the file of a schema", bytes: 16 << 20 };
+
 pub const SCHEMA_NOTES: &str = "\
 Examples:
   lograft schema set prod/config/ settings.schema.json                        refuse what does not fit
   lograft schema set prod/config/ settings.schema.json --overrides canary/    check each folder of canary/ too
   lograft import prod.yaml --prefix prod/config/ --schema settings.schema.json
                                                                               change schema and keys at once
-The keys of the prefix, nested at their slashes, must fit the schema unless there are none. Values are text, so
-10 fits both an integer and a string. See `lograft help settings`.";
+The keys of the prefix, nested at their slashes, must fit the schema unless there are none. A value that was
+not imported with a type is read by the schema, so 10 fits both an integer and a string. See `lograft help settings`.";
 
 #[derive(Debug, Subcommand)]
 pub enum SchemaCommand {
@@ -97,7 +101,10 @@ pub fn run_subcommand(subcommand: &SchemaCommand) -> Result<(), Failure> {
 
 /// Reads the file of a schema.
 pub(super) fn read(file: &Path) -> Result<String, Failure> {
-    read_input(Some(file), |reader| text::read(reader, Limit { name: "a schema", bytes: MAX_SCHEMA_BYTES }))
+    read_input(Some(file), |reader| {
+        let json = text::read(reader, FILE_LIMIT)?;
+        schema_text::within_limit(json).map_err(|why| io::Error::new(io::ErrorKind::FileTooLarge, why))
+    })
 }
 
 /// Lists the schemas that apply to any key with a prefix. A node of 0.6 has none.

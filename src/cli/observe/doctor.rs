@@ -22,8 +22,8 @@ use crate::cli::subcommands::{self, connect_to};
 use crate::cli::exit::{Code, Failure};
 use crate::cli::render;
 use crate::cli::terminal::output;
-use lograft_client::HttpUrl;
-use lograft_diagnosis::{self as diagnosis, Finding, Grade, Inquiry, SLOW_FLUSH};
+use lograft_client::{HttpUrl, Reason};
+use lograft_diagnosis::{self as diagnosis, Finding, Grade, Health, Inquiry, SLOW_FLUSH};
 use lograft_proto::v1;
 use lograft_server::data_dir::in_memory_warning;
 use lograft_server::data_dir::verify::{VerifyError, verify};
@@ -64,6 +64,9 @@ pub(crate) fn run(args: &DoctorArgs) -> Result<(), Failure> {
     findings.extend(diagnosis::diagnose(&asked));
     let statuses = answers.iter().filter_map(|(_, status)| status.as_ref().ok());
     findings.extend(statuses.max_by_key(|status| status.applied_index).and_then(check_history));
+    if Health::new(&asked, &findings) != Health::Unhealthy {
+        findings.extend(subcommands::run(check_schemas(&args.client), "interrupted")?);
+    }
     let mut picture = String::new();
     if let Some(Err(failure)) = args.data_dir.as_deref().map(check_symlinks) {
         findings.push(Finding::error(failure.message));
@@ -128,6 +131,38 @@ async fn query_all_members(args: &ClientArgs) -> Result<(usize, Statuses), Failu
 fn asked(given: usize, answers: &Statuses) -> Vec<Inquiry<'_>> {
     let asked = Inquiry::named(answers).into_iter().enumerate();
     asked.map(|(index, asked)| Inquiry { is_named: index < given, ..asked }).collect()
+}
+
+/// Reports the prefixes that do not fit their schemas, as far as the user may read them.
+async fn check_schemas(args: &ClientArgs) -> Result<Vec<Finding>, Failure> {
+    // The other checks report why a cluster does not answer, and a user who only observes may not list schemas.
+    let Ok(client) = subcommands::client(args) else { return Ok(Vec::new()) };
+    let Ok(schemas) = client.schemas("").await else { return Ok(Vec::new()) };
+
+    let mut findings = Vec::new();
+    let mut fitting = 0;
+    for schema in schemas {
+        let prefix = output::quoted(&schema.prefix);
+        let request = v1::ApplyRequest { set_schema: Some(schema), dry_run: true, ..Default::default() };
+        let Err(error) = client.raw().apply(request).await else {
+            fitting += 1;
+            continue;
+        };
+        let message = error.to_string();
+        let why = message.strip_prefix("not applied: ").unwrap_or(&message);
+        findings.push(Finding::warning(match error.reason() {
+            Some(Reason::PermissionDenied) => continue,
+            Some(Reason::SchemaViolation) => {
+                format!("{why}. Correct these keys or the schema; until then, only writes that add a violation fail")
+            }
+            Some(Reason::InvalidSchema) => format!("{why}. Replace the schema, or run `lograft schema del`"),
+            _ => format!("cannot check the keys of {prefix} against their schema: {why}"),
+        }));
+    }
+    if fitting > 0 {
+        findings.push(Finding::ok(format!("prefixes that fit their schemas: {fitting}")));
+    }
+    Ok(findings)
 }
 
 /// Reports since when all values can be read; `None` before the first change.

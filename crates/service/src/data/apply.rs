@@ -50,7 +50,7 @@ impl Service {
     /// # Errors
     /// Fails like [`Self::txn`], or if a schema is invalid.
     pub async fn apply(&self, context: &RequestContext, request: Apply) -> Result<Reply<bool>, Error> {
-        let Apply { changes, mut compare, schemas, message, dry_run, request_id } = request;
+        let Apply { changes, mut compare, mut schemas, message, dry_run, request_id } = request;
         let max_compare = self.limits().max_txn_ops;
         if changes.len() > MAX_APPLIED_KEYS || compare.len() > max_compare {
             let why =
@@ -60,7 +60,7 @@ impl Service {
         if changes.is_empty() && schemas.is_empty() {
             return Err(Error::invalid("the request changes neither a key nor a schema"));
         }
-        self.check_schema_changes(&schemas)?;
+        self.check_schema_changes(&mut schemas)?;
 
         // The memory of one operation also covers its condition, because neither has a result.
         let operations = compare.len() + changes.len();
@@ -97,7 +97,7 @@ impl Service {
         Ok(Reply { header, value: txn_effect(value)?.succeeded })
     }
 
-    fn check_schema_changes(&self, schemas: &[Schema]) -> Result<(), Error> {
+    fn check_schema_changes(&self, schemas: &mut [Schema]) -> Result<(), Error> {
         if schemas.len() > MAX_APPLIED_SCHEMAS {
             let why = format!("the request may set or delete {MAX_APPLIED_SCHEMAS} schemas");
             return Err(Error::rejected(Reason::TooManyOperations, why));

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use lograft_admission::tenants::PoolPermit;
 use lograft_kv::{
-    Access, Command, Effect, KeyRange, Metadata, Privilege, Rehearsal, RequestMark, Resources, Schema,
-    Schemas, Store, Txn, Usage, User,
+    Access, Effect, KeyRange, Metadata, Privilege, RequestMark, Resources, Retry, Schema, Schemas, Store,
+    Txn, Usage, User,
 };
 use lograft_node::Header;
 
@@ -180,12 +180,12 @@ impl View {
         self.keys.store.schemas()
     }
 
-    pub(crate) fn rehearse(&self, _: ForValidation, command: &Command) -> Rehearsal {
-        self.keys.store.rehearse(self.user(), command)
+    pub(crate) const fn store(&self, _: ForValidation) -> &Store {
+        &self.keys.store
     }
 
-    pub(crate) fn outdated_checks(&self) -> u64 {
-        self.keys.store.outdated_checks()
+    pub(crate) fn expects(&self, retry: &Retry) -> bool {
+        self.keys.store.expects(retry)
     }
 
     pub(crate) fn may_have_applied(&self, request: &RequestMark) -> bool {

@@ -1,168 +1,157 @@
-//! Finds the documents that a write changes, and says why one does not fit.
+//! Finds the documents that a write changes, and refuses it for the violations that it adds.
 //!
-//! A schema has one document for its prefix, and one for each folder of its overrides, laid over the prefix.
+//! A document may already have violations: an earlier version has judged it, or the prefix below an override has changed.
+//! Those block no write. Only a schema that is being set must fit all of its documents.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use lograft_kv::{Command, KeyRange, Schema, Store};
-use lograft_types::nested::Document;
-use lograft_types::{LeaseId, MAX_APPLIED_KEYS, Reason, quote};
+use lograft_kv::{KeyRange, Schema, Store};
+use lograft_types::{MAX_APPLIED_KEYS, Revision};
 
-use super::validator::Validator;
+use super::Write;
+pub(super) use super::cache::Validators;
+use super::layers::{Findings, Layers, range};
+use super::meter::Stop;
+use super::refusal::Refusal;
+use super::validator::{Validator, check_purpose};
+use super::violations::Violation;
 use crate::Error;
-use crate::node_client::view::View;
 
-/// Why a document does not fit. Nothing in it quotes a value.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Violation {
-    /// The key or folder, without the document's prefix.
-    pub(super) name: Vec<u8>,
-    /// The rule, in words that reveal nothing of the schema but its keyword.
-    pub(super) rule: String,
-    /// What the schema demands there; may be empty.
-    pub(super) demand: String,
-}
-
-impl Violation {
-    pub(super) fn new(name: &[u8], rule: impl Into<String>) -> Self {
-        Self { name: name.to_vec(), rule: rule.into(), demand: String::new() }
-    }
-}
-
-/// Keeps the schema that was last compiled.
-#[derive(Default)]
-pub(super) struct Validators(Option<(Arc<Schema>, Validator)>);
-
-impl Validators {
-    /// Checks the documents that differ between a view and the store `after` a command.
-    pub(super) fn check(
-        &mut self,
-        view: &View,
-        after: &Store,
-        command: &Command,
-        max_bytes: usize,
-    ) -> Result<(), Error> {
-        let set: Vec<_> =
-            command.schemas().iter().filter_map(|schema| after.schemas().get(&schema.prefix)).collect();
-        let written = after.schemas().written_by(command).into_iter().filter(|schema| !set.contains(schema));
-        for schema in written.chain(set.iter().copied()) {
-            let validator = self.compiled(schema)?;
-            let is_changed = |folder: &[u8]| {
-                set.contains(&schema) || !after.is_unchanged(&range(folder), view.keys.revision())
-            };
-            let own = schema.prefix.as_bytes();
-            for folder in [Ok(own)].into_iter().chain(folders(after, schema.overrides.as_bytes())) {
-                let (folder, checked) = match folder {
-                    Ok(folder) if !is_changed(folder) => continue,
-                    Ok(folder) => (folder, check_folder(after, own, folder, validator, max_bytes)),
-                    Err(violation) => (schema.overrides.as_bytes(), Err(violation)),
-                };
-                checked.map_err(|violation| describe(view, after, schema, folder, violation))?;
-            }
+/// Fails if the schemas do not allow a write.
+pub(super) fn check(write: &Write<'_>, validators: &Validators) -> Result<(), Error> {
+    for schema in write.schemas() {
+        let is_new = write.sets(schema);
+        if is_new {
+            check_purpose(schema, write.effort)?;
         }
-        Ok(())
+        check_schema(write, schema, is_new, &validators.get(schema, write.effort)?.validator)?;
     }
+    Ok(())
+}
 
-    fn compiled(&mut self, schema: &Arc<Schema>) -> Result<&Validator, Error> {
-        let compiled = match self.0.take().filter(|(known, _)| known == schema) {
-            Some(compiled) => compiled,
-            None => {
-                let invalid =
-                    |why| format!("not applied: cannot use the schema of {}: {why}", quote(&schema.prefix));
-                let validator = Validator::new(&schema.json);
-                (
-                    Arc::clone(schema),
-                    validator.map_err(|why| Error::rejected(Reason::InvalidSchema, invalid(why)))?,
-                )
+fn check_schema(
+    write: &Write<'_>,
+    schema: &Arc<Schema>,
+    is_new: bool,
+    validator: &Validator,
+) -> Result<(), Error> {
+    let prefix = schema.prefix.as_bytes();
+    let mut before = Layers::new(write.before, schema, validator, write.effort);
+    let mut after = Layers::new(write.after, schema, validator, write.effort);
+    let mut refusal = Refusal::new(write, schema);
+    // A violation of the prefix shows in each folder again.
+    let mut of_prefix = BTreeSet::new();
+
+    for due in due(write, schema, is_new) {
+        let folder = match due {
+            Due::Folder(folder) => folder,
+            Due::Stray(key) => {
+                let overrides = schema.overrides.as_bytes();
+                let rule = "an override must be in a folder, such as one for each instance";
+                refusal.add(overrides, Violation::new(&key[overrides.len()..], rule));
+                continue;
             }
         };
-        Ok(&self.0.insert(compiled).1)
+        if let Some(violation) = oversize(write, folder) {
+            refusal.add(folder, violation);
+            break;
+        }
+
+        let mut findings = after.check(folder)?;
+        if !is_new && !findings.violations.is_empty() {
+            keep_added(&mut findings, before.check(folder)?)?;
+        }
+        findings.violations.retain(|violation| !of_prefix.contains(&violation.identity));
+        if folder == prefix {
+            of_prefix.extend(findings.violations.iter().map(|violation| violation.identity));
+        }
+        refusal.is_partial |= findings.cut_short.is_some();
+        for violation in findings.violations {
+            refusal.add(folder, violation);
+        }
+        if refusal.is_full() {
+            break;
+        }
     }
+    refusal.into_result()
 }
 
-fn range(prefix: &[u8]) -> KeyRange {
-    KeyRange::prefix(&Bytes::copy_from_slice(prefix))
-}
+/// Returns what a write has to be judged by, the schema's own prefix first. Anything without keys fits.
+fn due<'a>(write: &'a Write<'_>, schema: &'a Schema, is_new: bool) -> impl Iterator<Item = Due<'a>> {
+    let Write { before, after, .. } = *write;
+    let prefix = schema.prefix.as_bytes();
+    // What an earlier attempt has checked still fits, unless another write has changed it or the prefix below.
+    let checked_at = write.checked_at.filter(|revision| before.is_unchanged(&range(prefix), *revision));
+    let (own, store, since) = match checked_at {
+        Some(revision) => (None, before, revision),
+        None if is_new => (Some(Due::Folder(prefix)), after, Revision::new(0)),
+        None => (Some(Due::Folder(prefix)), after, before.revision()),
+    };
 
-/// Returns the folders directly below `overrides`, which may be empty for none. A key beside them is a violation.
-fn folders<'a>(store: &'a Store, overrides: &'a [u8]) -> impl Iterator<Item = Result<&'a [u8], Violation>> {
-    let mut rest = (!overrides.is_empty()).then(|| range(overrides));
-    std::iter::from_fn(move || {
-        let unseen = rest.take()?;
-        let (key, _) = store.range(&unseen).next()?;
-        let name = &key[overrides.len()..];
-        let Some(slash) = name.iter().position(|byte| *byte == b'/') else {
-            return Some(Err(Violation::new(
-                name,
-                "an override must be in a folder, such as one for each instance",
-            )));
+    let candidates = own.into_iter().chain(overrides(store, schema.overrides.as_bytes(), since));
+    candidates.filter(move |candidate| {
+        let keys = match candidate {
+            Due::Folder(folder) => range(folder),
+            Due::Stray(key) => KeyRange::only(&key.to_vec().into()),
         };
-        let folder = &key[..=overrides.len() + slash];
-        rest = range(folder).end.map(|start| KeyRange { start, ..unseen });
-        Some(Ok(folder))
+        after.range(&keys).next().is_some() && (is_new || !after.is_unchanged(&keys, before.revision()))
     })
 }
 
-/// Checks the document of `folder`, which is either the schema's `own` prefix, or laid over it.
-fn check_folder(
-    store: &Store,
-    own: &[u8],
-    folder: &[u8],
-    validator: &Validator,
-    max_bytes: usize,
-) -> Result<(), Violation> {
-    let usage = store.usage(&range(folder));
-    if usage.keys > MAX_APPLIED_KEYS as u64 || usage.bytes > max_bytes as u64 {
-        let rule = format!("it may hold {MAX_APPLIED_KEYS} keys and {max_bytes} bytes (--max-request-bytes)");
-        return Err(Violation::new(b"", rule));
+fn oversize(write: &Write<'_>, folder: &[u8]) -> Option<Violation> {
+    let usage = write.after.usage(&range(folder));
+    let max_bytes = write.max_bytes;
+    if usage.keys <= MAX_APPLIED_KEYS as u64 && usage.bytes <= max_bytes as u64 {
+        return None;
     }
-    if usage.keys == 0 {
-        return Ok(());
-    }
-
-    let mut values = BTreeMap::new();
-    for layer in [own, folder].into_iter().skip(usize::from(own == folder)) {
-        for (key, stored) in store.range(&range(layer)) {
-            let name = &key[layer.len()..];
-            if layer == own && stored.lease() != LeaseId::NONE {
-                let rule =
-                    "only an override may have a lease or a TTL; `cp` and `mv` drop a TTL with --permanent";
-                return Err(Violation::new(name, rule));
-            }
-            values.insert(name, stored.value());
-        }
-    }
-    let mut document = Document::default();
-    for (&name, &value) in &values {
-        let is_key = |at: &usize| name[*at] == b'/' && values.contains_key(&name[..*at]);
-        document.add(name, value).map_err(|why| match (0..name.len()).find(is_key) {
-            Some(at) => {
-                let demand =
-                    format!("delete {} in the same step, as an import with --prune does", quote(&name[..at]));
-                Violation { demand, ..Violation::new(name, why) }
-            }
-            None => Violation::new(name, why),
-        })?;
-    }
-    validator.check(&document)
+    Some(Violation::new(
+        b"",
+        format!("it may hold {MAX_APPLIED_KEYS} keys and {max_bytes} bytes (--max-request-bytes)"),
+    ))
 }
 
-/// A caller who may not read the whole document learns only about the keys that they write.
-fn describe(view: &View, after: &Store, schema: &Schema, folder: &[u8], violation: Violation) -> Error {
-    let Violation { name, rule, demand } = violation;
-    let key = [folder, &name].concat();
-    let prefix = quote(&schema.prefix);
-    let may_read = view.may_read(schema.prefix.as_bytes()) && view.may_read(folder);
-    let why = if may_read && !demand.is_empty() {
-        format!("{} does not fit the schema of {prefix}: {demand} ({rule})", quote(&key))
-    } else if may_read || after.last_changed(&key) > view.keys.revision() {
-        format!("{} does not fit the schema of {prefix}: {rule}", quote(&key))
-    } else {
-        format!(
-            "the result does not fit the schema of {prefix}; a user who may read that prefix gets the details"
-        )
-    };
-    Error::rejected(Reason::SchemaViolation, format!("not applied: {why}"))
+/// Removes the violations that a document had before.
+fn keep_added(after: &mut Findings, before: Findings) -> Result<(), Error> {
+    if before.violations.is_empty() {
+        return Ok(());
+    }
+    match (before.cut_short, &after.cut_short) {
+        (Some(Stop::Failed(error)), _) => Err(error),
+        (_, Some(Stop::Failed(error))) => Err(error.clone()),
+        // They cannot be compared, and a refusal would also prevent the repair.
+        (Some(Stop::TooComplex | Stop::TooManyErrors), _) => {
+            *after = Findings::default();
+            Ok(())
+        }
+        (None, Some(Stop::TooComplex | Stop::TooManyErrors)) => Ok(()),
+        (None, None) => {
+            let known: BTreeSet<_> = before.violations.iter().map(|violation| violation.identity).collect();
+            after.violations.retain(|violation| !known.contains(&violation.identity));
+            Ok(())
+        }
+    }
+}
+
+enum Due<'a> {
+    /// The schema's prefix, or a folder of its overrides.
+    Folder(&'a [u8]),
+    /// A key beside those folders.
+    Stray(&'a [u8]),
+}
+
+/// Returns what may have changed below `prefix` after a revision. An empty prefix means no overrides.
+fn overrides<'a>(store: &'a Store, prefix: &[u8], since: Revision) -> impl Iterator<Item = Due<'a>> {
+    let start = prefix.len();
+    let keys = (start > 0).then(|| store.maybe_changed(&range(prefix), since)).into_iter().flatten();
+    let mut last_folder = None;
+    keys.filter_map(move |key| {
+        let Some(slash) = key[start..].iter().position(|byte| *byte == b'/') else {
+            return Some(Due::Stray(key));
+        };
+        let folder = &key[..=start + slash];
+        let is_next = last_folder != Some(folder);
+        last_folder = Some(folder);
+        is_next.then_some(Due::Folder(folder))
+    })
 }

@@ -1,17 +1,25 @@
-//! Stands in for the validator in a build without the feature `schemas`.
+//! Stands in for the validators in a build without the feature `schemas`.
 
-use lograft_types::nested::Document;
+use std::sync::Arc;
 
-use super::documents::Violation;
+use lograft_admission::free_memory::FreeMemory;
+use lograft_types::Reason;
 
-pub(super) enum Validator {}
+use super::Write;
+use crate::Error;
 
-impl Validator {
-    pub(super) fn new(_: &str) -> Result<Self, String> {
-        Err("this node was built without the Cargo feature `schemas`".to_owned())
+pub(super) struct Validators;
+
+impl Validators {
+    pub(super) const fn new(_: &Arc<FreeMemory>, _: usize) -> Self {
+        Self
     }
+}
 
-    pub(super) fn check(&self, _: &Document) -> Result<(), Violation> {
-        match *self {}
+pub(super) fn check(write: &Write<'_>, _: &Validators) -> Result<(), Error> {
+    if write.schemas().is_empty() {
+        return Ok(());
     }
+    let message = "not applied: cannot use a schema: this node was built without the Cargo feature `schemas`";
+    Err(Error::rejected(Reason::InvalidSchema, message))
 }

@@ -1,134 +1,226 @@
-//! Compiles a JSON Schema, and validates documents with it.
+//! Compiles a JSON Schema, or says why it cannot be used, and runs it on documents.
 
-use std::net::IpAddr;
+use std::sync::Arc;
 
 use jsonschema::error::ValidationErrorKind as Kind;
-use jsonschema::{PatternOptions, ValidationError};
-use lograft_types::nested::Document;
-use serde_json::{Number, Value};
+use jsonschema::{Draft, PatternOptions, ReferencingError, ValidationError};
+use lograft_admission::tenants::PoolPermit;
+use lograft_kv::Schema;
+use lograft_types::{Reason, quote};
+use serde_json::Value;
 
-use super::documents::Violation;
-use super::reading::{self, Reader};
+use super::effort::Effort;
+use super::footprint::{Costly, MAX_PATTERN_BYTES, PATTERN_CACHE_BYTES, json_bytes, pattern_bytes};
+use super::formats;
+use super::meter::{self, Metered, Stopped};
+use crate::Error;
 
-/// The memory of one compiled pattern, and of its cache.
-const PATTERN_BYTES: usize = 256 << 10;
+/// The estimated memory of all patterns of a schema. The largest schema that 0.7 accepts is within it.
+const MAX_PATTERNS_BYTES: usize = 256 << 20;
 
-/// The formats with which schemars describes Rust's integers.
-const INTEGERS: [(&str, i128, i128); 10] = [
-    ("int8", i8::MIN as i128, i8::MAX as i128),
-    ("int16", i16::MIN as i128, i16::MAX as i128),
-    ("int32", i32::MIN as i128, i32::MAX as i128),
-    ("int64", i64::MIN as i128, i64::MAX as i128),
-    ("int", i64::MIN as i128, i64::MAX as i128),
-    ("uint8", 0, u8::MAX as i128),
-    ("uint16", 0, u16::MAX as i128),
-    ("uint32", 0, u32::MAX as i128),
-    ("uint64", 0, u64::MAX as i128),
-    ("uint", 0, u64::MAX as i128),
+/// How often one match of a pattern with a lookaround or a backreference may backtrack. That takes a few milliseconds.
+pub(super) const MAX_BACKTRACKS: usize = 100_000;
+
+/// A schema is held as JSON, by its reader, and by its validator, whose parts are larger.
+const SCHEMA_COPIES: usize = 4;
+
+/// The tables of a validator, however small its schema is.
+const VALIDATOR_BYTES: usize = 16 << 10;
+
+/// An error of the validator, and the violation that is made of it.
+const ERROR_BYTES: usize = 768;
+
+/// The keywords that can refuse an object, which a document is.
+const RULES: [&str; 20] = [
+    "$dynamicRef",
+    "$recursiveRef",
+    "$ref",
+    "additionalProperties",
+    "allOf",
+    "anyOf",
+    "const",
+    "dependencies",
+    "dependentRequired",
+    "dependentSchemas",
+    "enum",
+    "if",
+    "maxProperties",
+    "minProperties",
+    "not",
+    "oneOf",
+    "patternProperties",
+    "properties",
+    "propertyNames",
+    "unevaluatedProperties",
 ];
 
-/// What pydantic writes and reads. JSON Schema's own formats refuse `PT0.5S`, and a time without a zone.
-const WIDER_FORMATS: [(&str, &str); 2] = [
-    (
-        "duration",
-        r"^-?P([0-9]+Y)?([0-9]+M)?([0-9]+W)?([0-9]+D)?(T([0-9]+H)?([0-9]+M)?([0-9]+([.][0-9]+)?S)?)?$",
-    ),
-    ("time", r"^([01][0-9]|2[0-3])(:[0-5][0-9]){2}([.][0-9]+)?(Z|[+-]([01][0-9]|2[0-3]):[0-5][0-9])?$"),
-];
+/// The keywords that only describe, as far as [`Draft::is_known_keyword`] leaves them out.
+const ANNOTATIONS: [&str; 8] =
+    ["default", "deprecated", "description", "examples", "id", "readOnly", "title", "writeOnly"];
+
+/// The keywords with which one member can decide what applies to another.
+const CONDITIONS: [&str; 7] =
+    ["$dynamicRef", "$recursiveRef", "anyOf", "dependencies", "dependentSchemas", "if", "oneOf"];
+
+/// How many parts of a schema are searched for those.
+const MAX_FOLLOWED: usize = 64;
 
 pub(super) struct Validator {
-    schema: Value,
-    compiled: jsonschema::Validator,
+    /// Reads untyped text, and merges overrides.
+    pub(super) reader: Arc<lograft_document::Schema>,
+    /// Whether each member of a document is read in the same way, whatever the other members are.
+    pub(super) reads_members_alone: bool,
+    compiled: jsonschema::Validator<Metered>,
+    error_bytes: usize,
 }
 
 impl Validator {
-    pub(super) fn new(json: &str) -> Result<Self, String> {
-        let schema: Value = serde_json::from_str(json).map_err(|error| format!("it is not JSON: {error}"))?;
-        reading::check_support(&schema)?;
+    /// Returns the validator, and the reservation of its memory.
+    pub(super) fn new(schema: &Schema, effort: &Effort) -> Result<(Self, PoolPermit), Error> {
+        let unusable = |why: String| unusable(schema, &why);
+        if cfg!(panic = "abort") {
+            return Err(unusable(
+                "a check could not be stopped in a build with panic = \"abort\"".to_owned(),
+            ));
+        }
+        let (json, mut memory) = parse(schema, effort)?;
 
-        // Unlike the default engine, this one takes linear time.
-        let patterns = PatternOptions::regex().size_limit(PATTERN_BYTES).dfa_size_limit(PATTERN_BYTES);
-        let mut options =
-            jsonschema::options().offline().with_pattern_options(patterns).should_validate_formats(true);
-        for name in ["ip", "ipvanyaddress"] {
-            options = options.with_format(name, |text: &str| text.parse::<IpAddr>().is_ok());
+        let Costly { patterns, copied_bytes } = Costly::find(&json);
+        let mut patterns_bytes = 0;
+        for pattern in patterns {
+            effort.proceed()?;
+            patterns_bytes += pattern_bytes(pattern).map_err(unusable)?;
+            if patterns_bytes > MAX_PATTERNS_BYTES {
+                return Err(unusable(format!(
+                    "its patterns are too large: compiled, they exceed {MAX_PATTERNS_BYTES} bytes. Limit lengths \
+                     with maxLength instead"
+                )));
+            }
         }
-        for (name, pattern) in WIDER_FORMATS {
-            let pattern = regex::Regex::new(pattern).expect("the pattern should be valid");
-            options = options
-                .with_format(name, move |text: &str| pattern.is_match(text) && !text.ends_with(['P', 'T']));
-        }
-        for (name, least, most) in INTEGERS {
-            let fits = move |number: &Number| {
-                number.as_i128().is_some_and(|number| (least..=most).contains(&number))
-            };
-            options = options.with_number_format(name, fits);
-        }
-        let compiled =
-            options.build(&schema).map_err(|error| format!("at \"#{}\": {error}", error.instance_path()))?;
-        Ok(Self { schema, compiled })
+        memory
+            .merge(effort.reserve(VALIDATOR_BYTES + (SCHEMA_COPIES - 1) * memory.amount() + patterns_bytes)?);
+
+        // The automaton that searches backwards can be larger than the one that was measured.
+        let patterns = PatternOptions::fancy_regex()
+            .backtrack_limit(MAX_BACKTRACKS)
+            .size_limit(4 * MAX_PATTERN_BYTES)
+            .dfa_size_limit(PATTERN_CACHE_BYTES);
+        let options = formats::add(jsonschema::options_for().offline().with_pattern_options(patterns));
+        let compiled = options.build(&json).map_err(|error| unusable(explain(&error)))?;
+        let reader = lograft_document::Schema::new(&schema.prefix, &schema.overrides, &schema.json);
+        let reader = Arc::new(reader.map_err(unusable)?);
+        let reads_members_alone = is_unconditional(&json, &json, &mut { MAX_FOLLOWED });
+        Ok((Self { reader, reads_members_alone, compiled, error_bytes: ERROR_BYTES + copied_bytes }, memory))
     }
 
-    pub(super) fn check(&self, document: &Document) -> Result<(), Violation> {
-        let value = Reader::new(&self.schema).read(document).map_err(|why| Violation::new(b"", why))?;
-        self.compiled.validate(&value).map_err(|error| violation(cause(&error), document))
+    pub(super) fn is_valid(&self, document: &Value, effort: &Effort) -> Result<bool, Stopped> {
+        Ok(meter::run(document, effort, 0, |root| self.compiled.is_valid(root))?.0)
+    }
+
+    /// Returns all errors, and the reservation of their memory.
+    pub(super) fn errors<'a>(&'a self, document: &'a Value, effort: &Effort) -> Result<Errors<'a>, Stopped> {
+        meter::run(document, effort, self.error_bytes, |root| self.compiled.iter_errors(root).collect())
+    }
+
+    /// Like [`Self::errors`], but stops at the first.
+    pub(super) fn first_error<'a>(
+        &self,
+        document: &'a Value,
+        effort: &Effort,
+    ) -> Result<Errors<'a>, Stopped> {
+        meter::run(document, effort, self.error_bytes, |root| {
+            Vec::from_iter(self.compiled.validate(root).err())
+        })
     }
 }
 
-/// Looks into the alternatives of an optional value or a union, if only one of them has the value's type and tag.
-fn cause<'e, 'v>(error: &'e ValidationError<'v>) -> &'e ValidationError<'v> {
-    let (Kind::AnyOf { context } | Kind::OneOfNotValid { context }) = error.kind() else { return error };
-    let depth = error.instance_path().iter().count();
-    let is_other_type = |inner: &ValidationError<'_>| {
-        let inner_depth = inner.instance_path().iter().count();
-        matches!(inner.kind(), Kind::Type { .. }) && inner_depth == depth
-            || matches!(inner.kind(), Kind::Constant { .. }) && inner_depth == depth + 1
-    };
-    let mut fitting =
-        context.iter().filter(|errors| !errors.iter().any(is_other_type)).filter_map(|errors| errors.first());
-    match (fitting.next(), fitting.next(), &context[..]) {
-        (Some(only), None, _) => cause(only),
-        // The other alternative of an optional value is null.
-        (None, _, [one, other]) if other.iter().all(|inner| matches!(inner.kind(), Kind::Type { .. })) => {
-            one.first().unwrap_or(error)
-        }
-        _ => error,
+type Errors<'a> = (Vec<ValidationError<'a>>, Vec<PoolPermit>);
+
+/// Whether it is certain that the same parts of a schema apply to every document. Follows `left` parts at most.
+fn is_unconditional(root: &Value, part: &Value, left: &mut usize) -> bool {
+    let is_resource = !std::ptr::eq(root, part) && (part["$id"].is_string() || part["id"].is_string());
+    if *left == 0 || is_resource || CONDITIONS.iter().any(|keyword| part.get(keyword).is_some()) {
+        return false;
     }
+    *left -= 1;
+    let mut inner: Vec<_> = part["allOf"].as_array().into_iter().flatten().collect();
+    if let Some(reference) = part["$ref"].as_str() {
+        // A longer pointer could lead through another resource.
+        let pointer = reference.strip_prefix('#').filter(|pointer| pointer.matches('/').count() == 2);
+        let Some(target) = pointer.and_then(|pointer| root.pointer(pointer)) else { return false };
+        inner.push(target);
+    }
+    inner.into_iter().all(|inner| is_unconditional(root, inner, left))
 }
 
-fn violation(error: &ValidationError<'_>, document: &Document) -> Violation {
-    let mut names = Vec::new();
-    let mut part = document;
-    for segment in error.instance_path().iter() {
-        let Document::Folder(members) = part else { break };
-        let name = segment.to_string();
-        let Some(member) = members.get(&name) else { break };
-        names.push(name);
-        part = member;
+fn unusable(schema: &Schema, why: &str) -> Error {
+    let message = format!("not applied: cannot use the schema of {}: {why}", quote(&schema.prefix));
+    Error::rejected(Reason::InvalidSchema, message)
+}
+
+fn parse(schema: &Schema, effort: &Effort) -> Result<(Value, PoolPermit), Error> {
+    let memory = effort.reserve(json_bytes(schema.json.as_bytes()))?;
+    let json = serde_json::from_str(&schema.json);
+    Ok((json.map_err(|error| unusable(schema, &format!("it is not JSON: {error}")))?, memory))
+}
+
+/// Refuses a new schema that checks nothing by mistake. One that is already stored stays usable.
+pub(super) fn check_purpose(schema: &Schema, effort: &Effort) -> Result<(), Error> {
+    if let Some(folder) = [&schema.prefix, &schema.overrides].into_iter().find(|folder| folder.contains('*'))
+    {
+        let why = format!(
+            "the * in {} is not a wildcard, so no key would be checked: set a schema for each prefix, and give the \
+             overrides as the folder above those of the instances",
+            quote(folder)
+        );
+        return Err(unusable(schema, &why));
     }
 
-    // The path may continue into a value that is JSON, where even the names are parts of the value.
-    let depth = names.len();
-    let is_folder = matches!(part, Document::Folder(_));
-    let demand = match error.kind() {
-        Kind::Required { property: Value::String(name) } if is_folder => {
-            names.push(name.clone());
-            "it is missing".to_owned()
-        }
-        Kind::AdditionalProperties { unexpected } | Kind::UnevaluatedProperties { unexpected } => {
-            names.extend(unexpected.first().filter(|_| is_folder).cloned());
-            if is_folder { "there is no such setting" } else { "it has an unknown field" }.to_owned()
-        }
-        Kind::PropertyNames { .. } | Kind::UnevaluatedItems { .. } | Kind::AdditionalItems { .. } => {
-            String::new()
-        }
-        _ => error.masked_with("the value").to_string(),
+    let (json, _memory) = parse(schema, effort)?;
+    let Value::Object(members) = &json else { return Ok(()) };
+    let has_rule = RULES.iter().any(|rule| members.contains_key(*rule)) || json["required"].is_array();
+    if members.is_empty() || has_rule {
+        return Ok(());
+    }
+    let is_keyword = |name: &str| {
+        Draft::default().is_known_keyword(name)
+            || ANNOTATIONS.contains(&name)
+            || name.starts_with('$')
+            || name.starts_with("x-")
     };
-    let item =
-        error.instance_path().iter().nth(depth).and_then(|index| index.to_string().parse::<usize>().ok());
-    let demand = match item {
-        Some(index) if !is_folder && !demand.is_empty() => format!("within item {index}, {demand}"),
-        Some(_) | None => demand,
+    let names_draft =
+        json["$schema"].as_str().is_some_and(|uri| Draft::from_schema_uri(uri) != Draft::Unknown);
+    let found = match members.keys().find(|name| !is_keyword(name)) {
+        Some(name) => format!("{} is not a keyword of JSON Schema", quote(name)),
+        None if names_draft || members.contains_key("type") => return Ok(()),
+        None => "it has no rule such as \"properties\"".to_owned(),
     };
-    Violation { name: names.join("/").into(), rule: format!("rule: {}", error.kind().keyword()), demand }
+    let why = format!(
+        "it would check nothing, because {found}. Is it a settings file? To allow any settings, use the schema {{}}"
+    );
+    Err(unusable(schema, &why))
+}
+
+/// Says why a schema does not compile.
+fn explain(error: &ValidationError<'_>) -> String {
+    let place = quote(format!("#{}", error.instance_path()));
+    match error.kind() {
+        Kind::Referencing(ReferencingError::Unretrievable { uri, .. }) => format!(
+            "{} is not in the schema, and none is loaded: copy it into $defs, with that address as its $id",
+            quote(uri)
+        ),
+        Kind::Referencing(ReferencingError::UnknownSpecification { specification }) => {
+            format!("its $schema {} is none of the drafts 4, 6, 7, 2019-09 and 2020-12", quote(specification))
+        }
+        Kind::Referencing(error) => format!("a reference cannot be resolved: {}", quote(error.to_string())),
+        Kind::Format { format } if format == "regex" => format!(
+            "at {place}: the pattern {} is not a regular expression as ECMAScript defines them",
+            quote(error.instance().as_str().unwrap_or_default())
+        ),
+        _ => {
+            let cause = super::violations::causes(error).into_iter().next().unwrap_or(error);
+            let place = quote(format!("#{}", cause.instance_path()));
+            format!("at {place}: {}, according to the schema's draft", super::violations::demand(cause))
+        }
+    }
 }

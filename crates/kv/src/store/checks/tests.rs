@@ -110,3 +110,25 @@ fn schemas_do_not_nest() {
         assert_eq!(effect, Effect::Refused(Refusal::SchemasOverlap), "{prefix} {overrides}");
     }
 }
+
+#[test]
+fn writes_that_have_lost_are_ahead_of_others_until_they_are_applied_or_given_up() {
+    let mut store = store();
+    let [first, second, other] = ["1", "2", "3"].map(|value| set("app/a", value));
+    let losers = [&first, &second, &first].map(|command| checked(&store, command.clone()));
+    run_checked(&mut store, set("canary/x/a", "0"));
+    for loser in &losers {
+        assert_eq!(run(&mut store, loser), UNCHECKED);
+    }
+    let losses = |store: &Store, command| -> Vec<_> {
+        store.retries_ahead(command).iter().map(|retry| retry.losses).collect()
+    };
+    assert_eq!([&first, &second, &other].map(|command| losses(&store, command)), [&[][..], &[2], &[2, 1]]);
+    assert!(store.retries_ahead(&set_schema("other/", "", "{}")).is_empty());
+
+    let ahead = store.retries_ahead(&other);
+    run_checked(&mut store, first.clone());
+    assert!(!store.expects(&ahead[0]) && store.expects(&ahead[1]));
+    assert_eq!(run(&mut store, &second), UNCHECKED);
+    assert!(store.retries_ahead(&other).is_empty());
+}
