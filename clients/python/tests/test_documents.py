@@ -74,3 +74,14 @@ def test_a_program_that_expects_text_keeps_getting_it(client):
         client.set_schema("app/", {})
         del text["proxy"]
         assert mirror.wait_for(client.set("tick", "")).nested() == text
+
+        client.set_schema("app/", {"properties": {"proxy": {"type": ["string", "null"]}}})
+        assert mirror.wait_for(client.set("tick", "")).nested() == {**text, "proxy": None}
+
+
+def test_a_number_that_python_refuses_does_not_stop_the_parser(client):
+    load("{limit: 1}")
+    with client.mirror("app/", parse=dict) as mirror:
+        mirror.wait_for(client.set("app/limit", "9" * 5000))
+        mirror.wait_for(client.set("app/limit", "2"))
+        assert mirror.value == {"limit": 2}

@@ -11,7 +11,7 @@ use lograft_types::{Kind, Slash, ValueType};
 use crate::merge::is_empty_mapping;
 use crate::path::separators;
 use crate::schema::place::Place;
-use crate::spelling::{compact, is_index, is_readable_as};
+use crate::spelling::{compact, is_index, is_inheritable, is_readable_as};
 use crate::{Document, MAX_NAMES, NullRule, Schema};
 
 /// A key for which a nested document has no place.
@@ -140,7 +140,7 @@ impl Reader<'_> {
         match tree {
             Tree::Key { text, value_type, .. } => {
                 let kind = stated_kind(text, *value_type).or_else(|| {
-                    let inherited = value_type.kind().filter(|kind| is_readable_as(*kind, text));
+                    let inherited = value_type.kind().filter(|kind| is_inheritable(*kind, text));
                     let Some(parent) = parent else { return inherited };
                     parent.inner(name, is_item, None).kind_of(text, inherited)
                 });

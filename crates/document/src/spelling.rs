@@ -78,6 +78,13 @@ pub(crate) fn is_readable_as(kind: Kind, text: &str) -> bool {
     }
 }
 
+/// Whether the text of a plain write keeps the kind of its key. As a number, `01234` would lose a digit, and `nan` is
+/// more likely a word.
+pub(crate) fn is_inheritable(kind: Kind, text: &str) -> bool {
+    let is_text = matches!(text.as_bytes(), [b'0', b'0'..=b'9', ..] | [b'a'..=b'z', ..]);
+    is_readable_as(kind, text) && !(kind == Kind::Number && is_text)
+}
+
 /// Returns the kind that untyped text can have besides text. It must be spelled as JSON, and is never null.
 pub(crate) fn json_kind(text: &str) -> Option<Kind> {
     if matches!(text, "true" | "false") {

@@ -177,7 +177,8 @@ class Snapshot(Mapping[str, Entry]):
     def nested(self, *, indexed_lists: bool = False) -> dict[str, Any]:
         """Like `document`, but values stay text, and every slash makes a folder: `{"db": {"port": "5432"}}`.
 
-        A JSON array is a list. A null is "", or is left out under a schema.
+        A JSON array is a list, and a null is "". Under a schema, a null is None where the schema names it,
+        and is left out elsewhere.
 
         Args:
             indexed_lists: Return the keys `NAME/0`, `NAME/1` and so on as a list.

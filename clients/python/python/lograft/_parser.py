@@ -39,7 +39,8 @@ class Parser(Generic[V]):
     def _try(self, snapshot: _native.Snapshot) -> str | None:
         try:
             document = snapshot.document(self._indexed_lists)
-        except Error as error:
+        except (Error, ValueError) as error:
+            # Python refuses an integer with thousands of digits.
             return str(error)
         readings = Readings(snapshot, self._prefix, self._indexed_lists)
         while True:

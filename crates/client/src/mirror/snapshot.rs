@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use immutable_chunkmap::map::Map;
-use lograft_document::{Document, Kind, Typed, Unreadable, ValueType, read, read_indexed};
+use lograft_document::{Document, Kind, NullRule, Typed, Unreadable, ValueType, read, read_indexed};
 use lograft_types::mismatch::Mismatch;
 use serde::de::DeserializeOwned;
 
@@ -112,18 +112,26 @@ impl Snapshot {
         read_indexed(self.folder()?, self.iter().map(parts), self.schemas.parsed()).map_err(unreadable)
     }
 
-    /// Returns the keys as plain text, without types and schemas; `None` if they have neither. A null under a schema is
-    /// left out, because the schema's readers would not accept empty text in its place.
+    /// Returns the keys as plain text, without types and schemas; `None` if they have neither. The readers of a schema
+    /// would not accept empty text for a null, so that stays null where the schema names it, and is left out elsewhere.
     pub fn without_types(&self) -> Option<Self> {
         if self.schemas.is_empty() && self.iter().all(|entry| entry.value_type().is_none()) {
             return None;
         }
-        let is_null =
-            |entry: &Entry| entry.value_type().kind() == Some(Kind::Null) && entry.value().is_empty();
-        let kept = self.iter().filter(|entry| !(is_null(entry) && self.schemas.cover(entry.key())));
-        let untyped = kept.cloned().map(|mut entry| {
-            entry.set_value_type(ValueType::NONE);
-            (entry.key.clone(), entry)
+        let untyped = self.iter().cloned().filter_map(|mut entry| {
+            let value_type = entry.value_type();
+            let is_null = value_type.kind() == Some(Kind::Null) && entry.value().is_empty();
+            if !(is_null && self.schemas.cover(entry.key())) {
+                entry.set_value_type(ValueType::NONE);
+            } else if !self
+                .schemas
+                .parsed()
+                .iter()
+                .any(|schema| schema.null_at(entry.key(), value_type) == NullRule::Named)
+            {
+                return None;
+            }
+            Some((entry.key.clone(), entry))
         });
         Some(Self { schemas: Arc::default(), entries: untyped.collect(), ..self.clone() })
     }

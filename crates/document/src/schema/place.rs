@@ -94,7 +94,7 @@ impl<'s> Place<'s> {
 
         let Some((kind, value)) = other else {
             // Only text that a reader could take for something else needs a kind.
-            return is_typed(text).then_some(Kind::Text);
+            return json_kind(text).map(|_| Kind::Text);
         };
         let named = self.rule.named();
         let is_named = named & type_of(&value) != 0;

@@ -45,6 +45,8 @@ fn a_plain_write_changes_only_its_key_and_takes_the_type_below() {
     for (pair, name, expected) in [
         ("pin=22", "pin", json!("22")),
         ("n=0x10", "n", json!(16)),
+        ("n=01234", "n", json!("01234")),
+        ("n=inf", "n", json!("inf")),
         ("n=auto", "n", json!("auto")),
         ("on=False", "on", json!(false)),
         ("none=", "none", json!(null)),

@@ -17,6 +17,7 @@ fn untyped_text_is_read_as_the_schema_asks() {
     for (part, text, kind) in [
         (json!({"type": "string"}), "10", Some(Kind::Text)),
         (json!({"type": "string"}), "[1]", Some(Kind::Text)),
+        (json!({"type": "string"}), "[1, 2]", Some(Kind::Text)),
         (json!({"type": "integer"}), "10", Some(Kind::Number)),
         (json!({"type": "integer"}), "10.0", Some(Kind::Text)),
         (json!({"type": "integer"}), "010", None),
