@@ -217,21 +217,46 @@ async fn write_services(api: &Client) {
 }
 
 #[tokio::test]
-async fn a_deletion_with_any_limit_divides_no_document() {
-    for limit in [1, 2, 3, 5, 8] {
+async fn a_deletion_divides_no_document_that_fits_its_limit() {
+    for limit in [3, 4, 5, 8] {
         let api = Client::new();
         write_services(&api).await;
         fill(&api, "d/", 7).await;
         let request = v1::DeleteRangeRequest { start: "\0".into(), limit, ..Default::default() };
         loop {
             let batch = api.delete_range(request.clone()).await.unwrap();
-            assert!((1..=limit.max(3)).contains(&(batch.deleted as u32)), "{batch:?}");
+            assert!((1..=limit).contains(&(batch.deleted as u32)), "{batch:?}");
             if !batch.more {
                 break;
             }
         }
         assert_eq!(state(&api).await.0, 0);
     }
+}
+
+#[tokio::test]
+async fn a_deletion_never_exceeds_its_limit() {
+    let api = Client::new();
+    write(&api, &["p/a", "p/b", "p/c"], &[schema("p/", "{}")]).await;
+    let request = v1::DeleteRangeRequest { prefix: "p/".into(), limit: 1, ..Default::default() };
+    assert_eq!(api.delete_range(request).await.unwrap().deleted, 1);
+}
+
+#[tokio::test]
+async fn an_undo_divides_the_keys_from_a_time_without_the_schema() {
+    let api = Client::new();
+    fill(&api, "p/k", 2 * MAX_APPLIED_KEYS + 1).await;
+    let many = state(&api).await;
+    let all = v1::DeleteRangeRequest { prefix: "p/".into(), ..Default::default() };
+    let from = api.delete_range(all).await.unwrap().header.unwrap().revision - 1;
+    let to = write(&api, &["p/a", "p/z"], &[schema("p/", BOTH)]).await;
+    let checked = state(&api).await;
+
+    // The schema goes first, and returns last.
+    let batches = undo(&api, period(from, to)).await.unwrap();
+    assert_eq!((batches.len(), state(&api).await), (2, many));
+    let batches = undo(&api, period(to, to + 2)).await.unwrap();
+    assert_eq!((batches.len(), state(&api).await), (2, checked));
 }
 
 #[tokio::test]

@@ -306,18 +306,10 @@ impl Service {
                 *position >= limit as usize || *position > 0 && size_bytes > MAX_LIST_BYTES
             };
             let (_, (beyond, _)) = view.metadata(&range).enumerate().find(is_beyond)?;
-            let Some(document) = view.keys.document_of(beyond) else {
-                return Some(Bytes::copy_from_slice(beyond));
-            };
-
-            // A part of a document may not fit its schema. So stop before the document or, if it comes first, after it.
-            let document = KeyRange::prefix(&Bytes::copy_from_slice(document));
+            // A part of a document may not fit its schema, so stop before it, unless that would delete nothing.
             let (first, _) = view.metadata(&range).next()?;
-            if !document.contains(first) {
-                return Some(document.start);
-            }
-            let rest = range.and(&KeyRange { start: document.end?, end: None });
-            view.metadata(&rest).next().map(|(next, _)| Bytes::copy_from_slice(next))
+            let document = view.keys.document_of(beyond).filter(|document| !first.starts_with(document));
+            Some(Bytes::copy_from_slice(document.unwrap_or(beyond)))
         })
         .await
     }

@@ -3,13 +3,15 @@
 //! A part of a document may not fit its schema, an override may fit only over its restored prefix, and an earlier schema
 //! may fit only the earlier keys. So each schema is reverted in one transaction with its keys and overrides. Only if
 //! they exceed [`ATOMIC`] do some folders of the overrides follow later, each of them whole.
+//!
+//! A prefix may have far more keys at a time without its schema. Those are divided, while no schema applies.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use lograft_kv::{Compacted, KeyRange, joined};
 
-use super::plan::{ATOMIC, BATCH, Plan, Step, TxnSize};
+use super::plan::{ATOMIC, BATCH, DOCUMENTS, Plan, Step, TxnSize};
 use crate::node_client::view::keys::Keys;
 
 /// What remains to be reverted of a schema, or of several that overlap before and after the undo.
@@ -22,7 +24,7 @@ pub(super) struct Group {
 }
 
 /// Keys that may be divided between folders.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Overrides {
     prefix_len: usize,
     remaining: KeyRange,
@@ -92,8 +94,8 @@ impl Group {
                 break;
             }
             batch.extend(steps);
-            if rest.is_some() {
-                *group = Self { overrides: rest, ..Self::default() };
+            if let Some(rest) = rest {
+                *group = rest;
                 break;
             }
             groups.pop_front();
@@ -101,14 +103,19 @@ impl Group {
         Ok(batch)
     }
 
-    /// Returns the group's writes, and the overrides that do not fit into their transaction.
-    fn steps(&self, plan: &Plan, store: &Keys) -> Result<(Vec<Step>, Option<Overrides>), Compacted> {
+    /// Returns the group's writes, and what does not fit into their transaction.
+    fn steps(&self, plan: &Plan, store: &Keys) -> Result<(Vec<Step>, Option<Self>), Compacted> {
         let is_write =
             |step: &Result<Step, Compacted>| step.as_ref().map_or(true, |step| step.report.action.is_write());
         let mut steps = self.schemas.clone();
+        let mut size = TxnSize::default();
         for range in &self.whole {
             for step in plan.steps(store, range)?.filter(is_write) {
-                steps.push(step?);
+                let step = step?;
+                if !size.add(&step, DOCUMENTS) {
+                    return Ok(self.divide(steps, &step.report.key));
+                }
+                steps.push(step);
             }
         }
         let Some(Overrides { prefix_len, remaining }) = &self.overrides else { return Ok((steps, None)) };
@@ -132,11 +139,22 @@ impl Group {
             if !size.add(&step, ATOMIC) && earlier_steps > 0 {
                 steps.truncate(earlier_steps);
                 let remaining = remaining.and(&KeyRange { start: folder, end: None });
-                return Ok((steps, Some(Overrides { prefix_len: *prefix_len, remaining })));
+                let overrides = Some(Overrides { prefix_len: *prefix_len, remaining });
+                return Ok((steps, Some(Self { overrides, ..Self::default() })));
             }
             steps.push(step);
         }
         Ok((steps, None))
+    }
+
+    /// Ends a transaction before the key `next`. A schema that is deleted goes now, and one that is set waits for the
+    /// last of its keys.
+    fn divide(&self, steps: Vec<Step>, next: &Bytes) -> (Vec<Step>, Option<Self>) {
+        let sets_schema = |step: &Step| step.schema.as_ref().is_some_and(|change| change.after.is_some());
+        let (schemas, steps) = steps.into_iter().partition(sets_schema);
+        let from_next = KeyRange { start: next.clone(), end: None };
+        let whole = self.whole.iter().map(|range| range.and(&from_next)).filter(|range| !range.is_empty());
+        (steps, Some(Self { schemas, whole: whole.collect(), overrides: self.overrides.clone() }))
     }
 }
 

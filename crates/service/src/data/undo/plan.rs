@@ -17,6 +17,9 @@ use crate::node_client::view::keys::Keys;
 /// An undo up to this size is one transaction, so that it reverts what one request can write. The keys count twice.
 pub(super) const ATOMIC: TxnSize = TxnSize { writes: MAX_APPLIED_KEYS, bytes: 2 * MIB };
 
+/// An undo from one document of a schema to another stays within this size, and is never divided.
+pub(super) const DOCUMENTS: TxnSize = TxnSize { writes: 2 * MAX_APPLIED_KEYS, bytes: 32 * MIB };
+
 /// The transactions of a larger undo. Applying one takes a few milliseconds. A single larger pair is written alone.
 pub(super) const BATCH: TxnSize = TxnSize { writes: 1000, bytes: MIB };
 
