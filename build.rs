@@ -14,9 +14,10 @@ use std::{env, fs};
 use prost::Message as _;
 use protox::prost_reflect::{DescriptorPool, FieldDescriptor, Kind, MessageDescriptor, OneofDescriptor};
 
-const PROTOS: [&str; 5] = [
+const PROTOS: [&str; 6] = [
     "lograft/v1/kv.proto",
     "lograft/v1/history.proto",
+    "lograft/v1/import.proto",
     "lograft/v1/lease.proto",
     "lograft/v1/cluster.proto",
     "lograft/v1/auth.proto",
@@ -27,8 +28,15 @@ const ETCD_PROTOS: [&str; 5] =
 const PACKAGE: &str = "lograft.v1.";
 
 /// The requests that are accepted as HTTP bodies. Only these and their nested messages get deserializers.
-const BODIES: [&str; 5] =
-    ["TxnRequest", "ApplyRequest", "LoginRequest", "ChangeAuthRequest", "MemberChangeRequest"];
+const BODIES: [&str; 7] = [
+    "TxnRequest",
+    "ApplyRequest",
+    "ImportRequest",
+    "CopyRequest",
+    "LoginRequest",
+    "ChangeAuthRequest",
+    "MemberChangeRequest",
+];
 
 /// The responses without a JSON form. All other responses and their nested messages get serializers.
 const WITHOUT_JSON: [&str; 2] = ["BackupChunk", "PipelineResponse"];
@@ -81,6 +89,7 @@ const REQUIRED: Fields = &[
     ("RemoveMember", &["member"]),
     ("UpdateMember", &["member"]),
     ("Schema", &["prefix", "json"]),
+    ("ImportRequest", &["files"]),
     ("Role", &["name"]),
     ("User", &["name"]),
     ("Token", &["sha256"]),

@@ -37,9 +37,10 @@ use command_line::{
     AccessCommand, Cli, CliCommand, ConfigurationCommand, CoordinateCommand, KeyCommand, ObserveCommand,
     OperateCommand,
 };
-use configuration::import::{Operation, copy::copy};
+use configuration::import::copy::copy;
 use coordinate::init::run_supervisor;
 pub use exit::{Code, Failure};
+use lograft_import::Operation;
 use subcommands::run_to_completion;
 
 /// What a build with debug assertions says when it starts a node, a cluster or a benchmark.

@@ -26,6 +26,7 @@ Exit codes:
   6    `serve`: the node was removed or superseded, or its data directory is a stale copy; do not restart it
   7    `lock` or `elect`: still held by another client after --command-timeout, or with --no-wait
   8    a condition failed: --if-mod-revision, --if-value, --if-lease, a `txn` comparison, an `edit` conflict
+  9    `import`, `cp` or `mv` with --dry-run --exit-code: a key, a type or a schema would change
   128  bad arguments or configuration";
 
 /// Connection and output flags of the client subcommands.

@@ -3,6 +3,5 @@
 pub mod export;
 pub mod history;
 pub mod import;
-mod lifetime;
 pub mod schema;
 pub mod undo;

@@ -34,6 +34,8 @@ pub enum Code {
     NotAcquired = 7,
     /// The condition of a write or transaction did not hold.
     ConditionFailed = 8,
+    /// `--dry-run --exit-code`: something would change.
+    Differs = 9,
     /// The command line, the environment or the configuration file is wrong.
     BadArguments = 128,
 }
@@ -125,15 +127,6 @@ pub fn print_stderr(message: &str) {
     // A server's message may contain stored keys, so escape control characters.
     let line = visible(&message.replace(['\n', '\r'], " "), "");
     drop(writeln!(std::io::stderr(), "lograft: {line}"));
-}
-
-/// Prints the first few of `messages` on stderr, and the number of the others.
-pub fn print_first(messages: &[String]) {
-    const MAX_MESSAGES: usize = 20;
-    messages.iter().take(MAX_MESSAGES).for_each(|message| print_stderr(message));
-    if messages.len() > MAX_MESSAGES {
-        print_stderr(&format!("and {} more", messages.len() - MAX_MESSAGES));
-    }
 }
 
 /// Prints clap's output: help on stdout, or one line on stderr.

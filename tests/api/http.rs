@@ -19,6 +19,8 @@ fn route(call: &Call) -> &'static str {
         "Kv/DeleteRange" => "DELETE /v1/kv",
         "Kv/Txn" => "POST /v1/txn",
         "Kv/Apply" => "POST /v1/apply",
+        "Import/Files" => "POST /v1/import",
+        "Import/Copy" => "POST /v1/copy",
         "Kv/Schemas" => "GET /v1/schemas",
         "Kv/Watch" => "GET /v1/watch",
         "Kv/Tree" => "GET /v1/tree",
@@ -62,7 +64,8 @@ fn route(call: &Call) -> &'static str {
 }
 
 pub(crate) fn has_json_body(call: &Call) -> bool {
-    matches!(call.name, "Kv/Txn" | "Kv/Apply" | "Cluster/MemberChange" | "Auth/Change" | "Auth/Login")
+    call.name.starts_with("Import/")
+        || matches!(call.name, "Kv/Txn" | "Kv/Apply" | "Cluster/MemberChange" | "Auth/Change" | "Auth/Login")
 }
 
 /// Encodes a request.

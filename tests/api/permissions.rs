@@ -143,6 +143,7 @@ pub(crate) fn cases(position: &str) -> Vec<Case> {
     cases.push(case("History/Changes", "prefix:'k/' user:'ann' no_locks:true", READS));
     cases.push(case("Kv/Watch", "prefix:'other' more_prefixes:'k/'", &[READ, OTHER_KEYS]));
     cases.extend(apply_cases());
+    cases.extend(import_cases());
     cases.extend(history_cases());
     cases.extend(lease_cases());
     cases.extend(etcd::cases());
@@ -264,6 +265,29 @@ fn apply_cases() -> Vec<Case> {
         apply("set_schema{prefix:'other/' json:'{}' overrides:'kp/'} dry_run:true", &[READ, OTHER_KEYS]),
         apply("delete_schema:'ks/'", READS_AND_WRITES).after(&[("Kv/Apply", schema)]),
         case("Kv/Schemas", "prefix:'k' start_after:'k'", ANY_USER),
+    ]
+}
+
+/// The planner reads and writes through the other methods. A copy writes as an import does, but only if its source exists.
+fn import_cases() -> Vec<Case> {
+    let import = |request: &str, needs| {
+        let request = format!("files{{name:'a.yaml' text:'a: 1'}} prefix:'ki/' {request}");
+        case("Import/Files", &request, needs).after(&[("Kv/Delete", "key:'ki/a'")])
+    };
+    let copy = |request: &str| {
+        let request = format!("source:'kc/' target:'kd/' is_prefix:true dry_run:true {request}");
+        case("Import/Copy", &request, READS).after(&[("Kv/Set", "key:'kc/a' value:'secret'")])
+    };
+    let outdated = |case| Case { permitted: Code::FailedPrecondition, ..case };
+    vec![
+        import(
+            "format:'yaml' documents:1 indexed_lists:true allow_empty:true message:'why'",
+            READS_AND_WRITES,
+        ),
+        import("prune:true exclude:'b' yes:true schema:'{}' overrides:'kj/' dry_run:true", READS),
+        outdated(import("if_plan:'other'", READS)),
+        copy("delete_source:true prune:true exclude:'b' permanent:true yes:true message:'why'"),
+        outdated(copy("keep_ttls:true if_plan:'other'")),
     ]
 }
 

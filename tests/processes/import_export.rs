@@ -4,6 +4,7 @@ mod deadlines;
 mod documents;
 mod files;
 mod mistakes;
+mod planner;
 mod schemas;
 mod settings;
 mod verdicts;

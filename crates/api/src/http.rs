@@ -9,6 +9,7 @@ mod condition;
 #[cfg(any(test, fuzzing, feature = "testing"))]
 pub mod fuzzing;
 mod history;
+mod import;
 mod keys;
 mod leases;
 mod openapi;
@@ -119,6 +120,8 @@ static ROUTES: &[Route] = &routes! {
     DELETE "/v1/kv": Idempotent, Users, Empty, DELETE_RANGE => txn::delete_range;
     POST "/v1/txn": Idempotent, Users, WholeRequest, TXN => txn::txn;
     POST "/v1/apply": Idempotent, Users, WholeRequest, APPLY => schemas::apply;
+    POST "/v1/import": Plain, Users, WholeRequest, IMPORT => import::files;
+    POST "/v1/copy": Plain, Users, WholeRequest, COPY => import::copy;
     GET "/v1/schemas": Plain, Users, Empty, SCHEMAS => unary(Call::schemas);
     PUT "/v1/schemas": Plain, Users, Value, SET_SCHEMA => schemas::set;
     DELETE "/v1/schemas": Plain, Users, Empty, DELETE_SCHEMA => schemas::delete;

@@ -8,6 +8,7 @@ mod auth;
 mod browse;
 mod cluster;
 mod history;
+mod import;
 mod kv;
 mod lease;
 mod samples;

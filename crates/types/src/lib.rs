@@ -27,6 +27,7 @@ mod quoting;
 mod reason;
 pub mod schema_text;
 pub mod secret;
+pub mod shell;
 pub mod text;
 pub mod token;
 pub mod uploads;

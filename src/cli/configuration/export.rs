@@ -10,17 +10,16 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args, ValueEnum};
 use futures_util::{Stream, TryStreamExt};
-use lograft_client::{Client, Entry, Error, v1};
+use lograft_client::{Client, Entry, Error, RawClient, v1};
 use lograft_continuous_backup::format_time;
 use lograft_document::{Kind, Number, Schema, Unreadable, read, read_indexed};
+use lograft_import::lifetime::{BATCH_KEYS, Lifetime, Lifetimes, Omission};
+use lograft_import::{check_folder, env, quote_key};
 use lograft_types::LeaseId;
 use lograft_types::lock_key::lock_name;
 use serde_json::Value;
 
 use super::history::Past;
-use super::import::nested::check_folder;
-use super::import::{env, quote_key};
-use super::lifetime::{BATCH_KEYS, Lifetime, Lifetimes, Omission};
 use crate::cli::args::{ClientArgs, Format};
 use crate::cli::exit::{Code, Failure, print_stderr};
 use crate::cli::read_write::keys::Target;
@@ -126,7 +125,7 @@ async fn write_keys(client: &Client, args: &ExportArgs, prefix: &[u8]) -> Result
         prefix,
         revision,
         entries: client.list(prefix).at_revision(revision),
-        lifetimes: Lifetimes::new(client),
+        lifetimes: Lifetimes::new(client.raw()),
         ended_leases: None,
         skips_ttls: args.skip_ttl,
         has_begun: false,
@@ -138,7 +137,7 @@ async fn write_keys(client: &Client, args: &ExportArgs, prefix: &[u8]) -> Result
                 Fate::Until { deadline_ms } => Some(deadline_ms),
                 Fate::Omitted(omission) => {
                     granted += usize::from(omission == Omission::Granted);
-                    omission.report(entry.key());
+                    print_stderr(&omission.notice(entry.key()));
                     continue;
                 }
                 Fate::Skipped => {
@@ -257,7 +256,7 @@ struct Source<'a, S> {
     /// The past revision to export; 0 for the present.
     revision: u64,
     entries: S,
-    lifetimes: Lifetimes<'a>,
+    lifetimes: Lifetimes<'a, RawClient>,
     /// How each key has left each of its leases since `revision`. It is read when the first key with a lease is met.
     ended_leases: Option<BTreeMap<(Vec<u8>, u64), v1::DeleteCause>>,
     skips_ttls: bool,
@@ -282,8 +281,9 @@ impl<S: Stream<Item = Result<Entry, Error>> + Unpin> Source<'_, S> {
             return Ok(None);
         }
 
+        let leased: Vec<_> = entries.iter().map(|entry| entry.lease().map(|_| entry.key())).collect();
         let lifetimes =
-            if self.skips_ttls { vec![None; entries.len()] } else { self.lifetimes.find(&entries).await? };
+            if self.skips_ttls { vec![None; entries.len()] } else { self.lifetimes.find(&leased).await? };
         let mut batch = Vec::new();
         for (entry, lifetime) in entries.into_iter().zip(lifetimes) {
             let fate = match entry.lease().zip(lifetime) {
@@ -312,7 +312,7 @@ impl<S: Stream<Item = Result<Entry, Error>> + Unpin> Source<'_, S> {
         let Some(cause) = self.ended_leases.as_ref().and_then(|ended| ended.get(&(key.to_vec(), lease)))
         else {
             return Ok(lifetime
-                .for_copy(key)?
+                .for_copy::<Error>(key)?
                 .map_or_else(Fate::Omitted, |deadline_ms| Fate::Until { deadline_ms }));
         };
         if matches!(cause, v1::DeleteCause::Expired | v1::DeleteCause::Revoked) {

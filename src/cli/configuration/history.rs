@@ -17,11 +17,11 @@ use crate::cli::subcommands::{INTERRUPTED_WRITE, client_endpoint, raw_client, ru
 use crate::cli::terminal::confirm::confirm;
 use crate::cli::terminal::hint;
 use crate::cli::terminal::output;
-use crate::cli::terminal::output::quoted_bytes;
 use lograft_client::{Error, Options, RawClient, Reason, v1};
 use lograft_config::{parse_duration, parse_size};
 use lograft_node::config::limits::{MAX_LARGE_PAGE_CHANGES, MAX_LIST_KEYS};
 use lograft_os::clock::unix_time_ms;
+pub use lograft_types::shell::prefix_flag;
 
 /// How long `history keep` waits for a member's snapshot by default, as `lograft snapshot` does.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
@@ -65,11 +65,6 @@ impl Selection {
             hint::keys_below(client, &key).await;
         }
     }
-}
-
-/// Returns the `--prefix` flag with its value, quoted for a shell.
-pub fn prefix_flag(prefix: &[u8]) -> String {
-    format!("--prefix{}{}", if prefix.starts_with(b"-") { '=' } else { ' ' }, quoted_bytes(prefix))
 }
 
 /// A period of the history.
@@ -530,7 +525,7 @@ pub fn diff(args: &DiffArgs) -> Result<(), Failure> {
             is_empty &= page.diffs.is_empty();
             page.diffs.retain(|diff| {
                 let rest = diff.raw_key().strip_prefix(&prefix[..]).unwrap_or_default();
-                !args.exclusions.covers(&[&prefix[..]], rest)
+                !args.exclusions.names().covers(&[&prefix[..]], rest)
             });
             match format {
                 Format::Simple => output::print_stored(format, render::diff(format, &page).as_bytes())?,

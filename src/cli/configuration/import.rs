@@ -1,55 +1,31 @@
-//! `lograft import`: validates a file, compares it with one revision of the store, and writes the difference.
-//!
-//! An import keeps no state of its own. After an interruption, the next run finds a smaller difference.
+//! `lograft import`: its flags, and the dialog around the planner of [`lograft_import`].
 
-mod apply;
-mod batches;
 pub mod copy;
-pub(crate) mod env;
-mod exclude;
-mod file;
-mod format;
-mod json;
-mod merge;
-mod mistakes;
-pub(crate) mod nested;
-mod parents;
-mod plan;
-mod properties;
+mod files;
 mod render;
-mod toml;
-mod yaml;
 
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::io::IsTerminal;
 use std::num::NonZeroUsize;
-use std::os::unix::ffi::OsStrExt;
+use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
-use std::pin::pin;
 
-use bytes::Bytes;
 use clap::Args;
-use lograft_client::{Client, v1};
-use lograft_types::MAX_APPLIED_KEYS;
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
+use lograft_client::{Client, Error, Reason};
+use lograft_import::lifetime::Omission;
+use lograft_import::{
+    Applied, Import, ImportOptions, Job, Mode, Notice, Notices, Operation, Plan, count_keys, shared_prefix,
+};
 
-use super::lifetime::Omission;
 use super::schema;
 use super::undo::revert_command;
 use crate::cli::args::{ClientArgs, Format, MessageArg};
-use crate::cli::exit::{Code, Failure, print_first, print_stderr};
-use crate::cli::render::undo::count_keys;
+use crate::cli::exit::{Code, Failure, print_stderr};
+use crate::cli::read_write::keys::not_empty;
 use crate::cli::subcommands::{CtrlC, client, run_to_completion};
 use crate::cli::terminal::confirm::{confirm, warn_irreversible};
 use crate::cli::terminal::output;
-use crate::cli::terminal::output::quoted_bytes;
-use apply::{Applied, apply, check_longest_ttl};
-pub use exclude::Exclusions;
-use file::{Contents, Invalid};
-pub use format::ImportFormat;
-use plan::{Action, Change, Plan, count};
-
-/// A transaction can compare two prefixes of this size, on any version of the cluster.
-const MAX_GUARDED_KEYS: usize = lograft_kv::MAX_TOUCHED_KEYS / 4;
 
 const UNCHANGED: &str = "interrupted: nothing was changed";
 
@@ -57,6 +33,7 @@ const UNCHANGED: &str = "interrupted: nothing was changed";
 #[command(after_help = "\
 Examples:
   lograft import app.jsonl --dry-run --diff        print what would change, with the values
+  lograft import app.jsonl --dry-run --exit-code   exit with 9 if anything would change
   lograft import base.yaml prod.yaml --prefix app/ merge two files, of which the later wins
   lograft import app.json --prefix app/ --prune    also delete the keys of app/ that the file lacks
   lograft import app.yaml --prefix app/            db: {port: 5432} becomes app/db/port
@@ -86,11 +63,11 @@ pub struct ImportArgs {
     #[arg(long)]
     pub prefix: Option<OsString>,
     /// File format [default: by the extension, or else by the contents]
-    #[arg(long, value_enum)]
-    pub format: Option<ImportFormat>,
-    /// Of a YAML file with several documents, import this one; the first is 1
-    #[arg(long, value_name = "NUMBER")]
-    pub document: Option<NonZeroUsize>,
+    #[arg(long, value_parser = format())]
+    pub format: Option<lograft_import::Format>,
+    /// Of a YAML or properties file with several documents, import these, as in 1,3; the first is 1, and later ones win
+    #[arg(long, value_name = "NUMBERS", value_delimiter = ',')]
+    pub document: Vec<NonZeroUsize>,
     /// In a nested file, store the items of a list as the keys NAME/0, NAME/1 and so on, as Traefik reads them
     #[arg(long)]
     pub indexed_lists: bool,
@@ -131,329 +108,189 @@ pub struct Preview {
     /// With --dry-run, also print the old and new values
     #[arg(long, requires = "dry_run")]
     pub diff: bool,
+    /// With --dry-run, exit with 9 if a key, a type or a schema would change
+    #[arg(long, requires = "dry_run")]
+    pub exit_code: bool,
+}
+
+/// The keys that `import`, `cp`, `mv` and `diff` leave out.
+#[derive(Clone, Debug, Default, Args)]
+pub struct Exclusions {
+    /// Leave out this key or folder on both sides, named with or without the prefix; may be repeated
+    #[arg(long, value_name = "NAME", value_parser = not_empty())]
+    exclude: Vec<OsString>,
+}
+
+impl Exclusions {
+    pub fn names(&self) -> lograft_import::Exclusions {
+        lograft_import::Exclusions(self.exclude.iter().cloned().map(OsString::into_vec).collect())
+    }
+}
+
+fn format() -> impl TypedValueParser<Value = lograft_import::Format> {
+    let formats = lograft_import::Format::ALL.iter();
+    PossibleValuesParser::new(
+        formats.map(|format| PossibleValue::new(format.name()).help(format.description())),
+    )
+    .try_map(|name| name.parse())
 }
 
 /// Imports files.
 pub fn import(args: &ImportArgs) -> Result<(), Failure> {
-    let prefix = args.prefix.as_deref().map(OsStr::as_bytes);
-    if args.prune && prefix.is_none_or(<[u8]>::is_empty) {
-        return Err(Failure::new(Code::BadArguments, "--prune needs a prefix that is not empty"));
-    }
     if args.files.iter().chain(&args.schema).filter(|file| file.as_os_str() == "-").count() > 1 {
         return Err(Failure::new(Code::BadArguments, "only one file can be read from stdin"));
     }
+    let options = ImportOptions {
+        prefix: args.prefix.clone().map(OsString::into_vec),
+        format: args.format,
+        documents: args.document.clone(),
+        indexed_lists: args.indexed_lists,
+        max_file_bytes: args.max_file_bytes.map(|bytes| bytes.try_into().unwrap_or(usize::MAX)),
+        allow_empty: args.allow_empty,
+        prune: args.prune,
+        exclude: args.exclusions.names(),
+        schema: args.schema.as_deref().map(schema::read).transpose()?,
+        overrides: args.overrides.clone(),
+    };
+    let mut import =
+        Import::new(options, args.files.len()).map_err(|why| Failure::new(Code::BadArguments, why))?;
     let client = client(&args.client)?.with_message(&args.why.message);
     let keys = args.plaintext.apply(args.keys.load()?);
-    let json = args.schema.as_deref().map(schema::read).transpose()?;
-
-    let read = |file: &PathBuf| {
-        let mut contents = Contents::new(args, file);
-        match args.point.replay(file, &keys, &[])? {
-            Some(state) => contents.add_store(&state.store),
-            None => contents.read(file, args.format, &keys, prefix)?,
-        }
-        check_selection(&contents)?;
-        Ok::<_, Failure>(contents)
-    };
-    let mut contents = read(&args.files[0])?;
-    for file in &args.files[1..] {
-        contents.merge(read(file)?);
+    let mut notices = Notices::default();
+    for file in &args.files {
+        after_notices(files::add(&mut import, args, file, &keys, &mut notices), &mut notices)?;
     }
-    if contents.records.is_empty() && contents.prunes {
-        return Err(contents.failure(nothing_to_keep(&contents)));
-    }
-    contents.remove_excluded()?;
 
-    let scope = if contents.prefix.is_empty() { contents.common_prefix() } else { &contents.prefix }.to_vec();
     run_to_completion(async {
         let mut ctrl_c = CtrlC::listen()?;
-        let schema =
-            ctrl_c.interruptible(consult_schemas(&client, args, json, &mut contents), UNCHANGED).await?;
-        let job = Job {
-            operation: Operation::Import,
-            source_guard: None,
-            schema,
-            preview: args.preview,
-            yes: args.yes,
-            args: &args.client,
-            client,
-            contents,
-        };
-        job.run(&mut ctrl_c, &[&scope], None).await
+        let cluster =
+            ctrl_c.interruptible(async { Ok(import.consult(client.raw()).await?) }, UNCHANGED).await?;
+        let job =
+            after_notices(import.merge(&cluster, &mut notices), &mut notices).map_err(Failure::invalid)?;
+        Dialog { preview: args.preview, yes: args.yes, args: &args.client, client }
+            .run(&job, &mut ctrl_c)
+            .await
     })
 }
 
-/// Removes the nulls that lie under a schema. Returns the schema with this `json`, unless the prefix has it already.
-async fn consult_schemas(
-    client: &Client,
-    args: &ImportArgs,
-    json: Option<String>,
-    contents: &mut Contents,
-) -> Result<Option<v1::Schema>, Failure> {
-    if json.is_none() && contents.nulls.is_empty() {
-        return Ok(None);
+/// Prints the notices of a step, and returns its result.
+fn after_notices<T>(result: T, notices: &mut Notices) -> T {
+    for Notice { is_warning, message } in notices.take() {
+        print_stderr(&if is_warning { format!("warning: {message}") } else { message });
     }
-    let stored = schema::applying_to(client, &contents.prefix).await?;
-    let new = match (json, str::from_utf8(&contents.prefix)) {
-        (None, _) => None,
-        (Some(json), Ok(prefix)) => {
-            Some(schema::replacement(&stored, prefix, json, args.overrides.as_deref()))
-        }
-        (Some(_), Err(_)) => return Err(Failure::invalid("the prefix of a schema must be UTF-8")),
-    };
-
-    let is_checked = |key: &Bytes| stored.iter().chain(&new).any(|schema| batches::has_key(schema, key));
-    for (key, warning) in std::mem::take(&mut contents.nulls) {
-        if is_checked(&key) {
-            contents.records.remove(&key);
-            contents.absent.push(key);
-        } else {
-            contents.nulls.insert(key, warning);
-        }
-    }
-    let absent =
-        contents.absent.iter().map(|key| format!("{}: under a schema, null means no key", quote_key(key)));
-    print_first(&absent.collect::<Vec<_>>());
-    print_first(&contents.nulls.values().cloned().collect::<Vec<_>>());
-    Ok(new.filter(|new| !stored.contains(new)))
+    result
 }
 
-fn nothing_to_keep(contents: &Contents) -> Invalid {
-    Invalid::new(format!(
-        "it has no key with the prefix {}, so --prune would delete them all; for that, use `lograft del \
-         --prefix`, and to prepend the prefix to JSON names, --format nested-json",
-        quote_key(&contents.prefix)
-    ))
-}
-
-/// Rejects a file that has keys, but none for the prefix, and warns about what is not imported.
-fn check_selection(contents: &Contents) -> Result<(), Failure> {
-    let prefix = quote_key(&contents.prefix);
-    for (key, omission) in &contents.omitted {
-        omission.report(key);
-    }
-    if contents.records.is_empty() && !contents.omitted.is_empty() {
-        return Err(
-            contents.failure(Invalid::new("every selected key had a lease, and would become permanent"))
-        );
-    }
-    if contents.records.is_empty() && contents.outside > 0 && contents.prunes {
-        return Err(contents.failure(nothing_to_keep(contents)));
-    }
-    if contents.records.is_empty() && contents.outside > 0 {
-        return Err(contents.failure(Invalid::new(format!(
-            "it has no key with the prefix {prefix}; --prefix selects keys, and is prepended only in nested \
-             and env files: for nested JSON, add --format nested-json"
-        ))));
-    }
-    if contents.outside > 0 {
-        print_stderr(&format!("ignoring {} outside {prefix}", count_keys(contents.outside)));
-    }
-    if contents.flagged > 0 {
-        print_stderr(&format!("ignoring the Consul flags of {}", count_keys(contents.flagged)));
-    }
-    Ok(())
-}
-
-/// Refuses a plan that would take keys from the holders of granted leases.
-fn check_held(plan: &Plan) -> Result<(), Failure> {
-    if plan.held.is_empty() {
-        return Ok(());
-    }
-    let held = plan.held.iter().map(|key| format!("{} belongs to a granted lease", quote_key(key)));
-    print_first(&held.collect::<Vec<_>>());
-    Err(Failure::invalid(format!(
-        "nothing was changed: not overwriting {} with a granted lease, as a lock has; leave such keys out with \
-         --exclude, or replace them with `lograft set`",
-        count_keys(plan.held.len())
-    )))
-}
-
-/// Refuses a plan after which permanent keys would expire.
-fn check_new_deadlines(plan: &Plan) -> Result<(), Failure> {
-    if plan.new_deadlines.is_empty() {
-        return Ok(());
-    }
-    let keys = plan
-        .new_deadlines
-        .iter()
-        .map(|key| format!("{} is permanent, but its source has a TTL", quote_key(key)));
-    print_first(&keys.collect::<Vec<_>>());
-    Err(Failure::invalid(format!(
-        "nothing was changed: {} would begin to expire; add --permanent to write the new values without a TTL, or \
-         --keep-ttls to let them expire",
-        count_keys(plan.new_deadlines.len())
-    )))
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Operation {
-    Import,
-    Copy,
-    Move,
-}
-
-/// Makes the store match `contents`.
-struct Job<'a> {
-    operation: Operation,
-    contents: Contents,
-    /// Holds until someone writes to the source of a copy or move; `None` if that has leased keys.
-    source_guard: Option<v1::Compare>,
-    /// The schema to set together with the keys.
-    schema: Option<v1::Schema>,
+/// Shows the plan of a job, asks for confirmation, and reports the outcome.
+struct Dialog<'a> {
     preview: Preview,
     yes: bool,
     args: &'a ClientArgs,
     client: Client,
 }
 
-impl Job<'_> {
-    const fn name(&self) -> &'static str {
-        match self.operation {
-            Operation::Import => "import",
-            Operation::Copy => "copy",
-            Operation::Move => "move",
+impl Dialog<'_> {
+    async fn run(&self, job: &Job, ctrl_c: &mut CtrlC) -> Result<(), Failure> {
+        let plan = ctrl_c.interruptible(self.confirmed_plan(job), UNCHANGED).await?;
+        if self.preview.exit_code && plan.has_changes() {
+            return Err(Failure::new(
+                Code::Differs,
+                format!("the {} would make changes", plan.operation.name()),
+            ));
         }
-    }
-
-    /// `scopes` are the prefixes that contain all changes, in the order in which to undo them. If all changes take one
-    /// revision, a `common` prefix of them lets one undo do that.
-    async fn run(&self, ctrl_c: &mut CtrlC, scopes: &[&[u8]], common: Option<&[u8]>) -> Result<(), Failure> {
-        let plan = ctrl_c.interruptible(self.confirmed_plan(), UNCHANGED).await?;
         if self.preview.dry_run {
             return Ok(());
         }
-        ctrl_c.interruptible(check_longest_ttl(&self.client, &plan), UNCHANGED).await?;
-        let interrupt = pin!(async {
-            ctrl_c.pressed().await;
-            Failure::new(Code::Interrupted, "interrupted")
-        });
-        let applied = apply(&self.client, &plan, self.operation == Operation::Import, interrupt).await;
+        let store = self.client.raw();
+        let prepare = async {
+            plan.check_longest_ttl(store).await?;
+            Ok(self.common_scope(&plan).await)
+        };
+        let common = ctrl_c.interruptible(prepare, UNCHANGED).await?;
+
+        let bar =
+            output::progress_bar("write", plan.changes.len() as u64, "{prefix} [{bar:40}] {pos}/{len} keys");
+        let mut notices = Notices::default();
+        let applied =
+            plan.apply(store, ctrl_c.pressed(), &|done| bar.set_position(done as u64), &mut notices).await;
+        bar.finish_and_clear();
+        let applied = after_notices(applied, &mut notices);
+
         let common = common.filter(|_| applied.revisions.len() == 1);
-        self.report(&plan, applied, if common.is_some() { common.as_slice() } else { scopes })
+        self.report(&plan, applied, if common.is_some() { common.as_slice() } else { &plan.undo_scopes })
+    }
+
+    /// Returns a prefix of both sides of a move. One undo of that is atomic, but needs the permission for it.
+    async fn common_scope(&self, plan: &Plan) -> Option<Vec<u8>> {
+        let [source, target] = &plan.undo_scopes[..] else { return None };
+        let shared = shared_prefix(source, target);
+        self.client.count(shared).await.is_ok().then(|| shared.to_vec())
     }
 
     /// Makes the plan. Asks for confirmation if it removes most keys, as a wrong source would. On a terminal, a copy or
     /// move asks before it replaces any key.
-    async fn confirmed_plan(&self) -> Result<Plan, Failure> {
-        let contents = &self.contents;
+    async fn confirmed_plan(&self, job: &Job) -> Result<Plan, Failure> {
+        let Preview { dry_run, diff, .. } = self.preview;
         let format = self.args.write_out;
-        let is_import = self.operation == Operation::Import;
-        let mut plan = Plan::new(&self.client, contents, self.preview.diff).await?;
-        check_held(&plan)?;
-        if contents.protects_permanent_keys {
-            check_new_deadlines(&plan)?;
+        let store = self.client.raw();
+        let mode = Mode { dry_run, diff, yes: self.yes, ..Mode::default() };
+        let mut notices = Notices::default();
+        let mut plan = after_notices(job.plan(store, &mode, &mut notices).await, &mut notices)?;
+        if plan.irreversible {
+            warn_irreversible(plan.operation.name());
         }
-        let expiring = plan
-            .new_deadlines
-            .iter()
-            .map(|key| format!("warning: {} is permanent, and will expire", quote_key(key)));
-        print_first(&expiring.collect::<Vec<_>>());
-        for key in &plan.expired {
-            Omission::Ended.report(key);
-        }
-        let dry_run = self.preview.dry_run;
-        plan.schema = self.schema.clone();
-        batches::divide(&self.client, &mut plan).await?;
-        let is_replacing_move = self.operation == Operation::Move && contents.prunes;
-        plan.is_indivisible |= is_replacing_move;
-        if is_replacing_move && plan.batches.len() > 1 {
-            // After an interruption, a second run would delete the keys that the first has moved.
-            let why = "a move with --delete must fit one transaction: use `cp --delete`, then `del --prefix`";
-            return Err(Failure::invalid(why));
-        }
-        if plan.batches.iter().any(|batch| batch.iter().flat_map(Change::writes).count() > MAX_APPLIED_KEYS) {
-            return Err(Failure::invalid(format!(
-                "nothing was changed: a schema needs all its keys in one transaction, of up to {MAX_APPLIED_KEYS} \
-                 writes; a move takes two for each key, so use `cp`, then `del --prefix`"
-            )));
-        }
-        mistakes::check_prefix(contents, &plan)?;
-        mistakes::check_exclusions(contents, &plan, self.yes || dry_run)?;
-        let excluded = contents.excluded.len() + plan.kept_excluded.len();
-        if let Some(guard) = &self.source_guard
-            && contents.records.len() + excluded <= MAX_GUARDED_KEYS
-        {
-            plan.guards.push(guard.clone());
-            // A guard covers a whole prefix, so a lock or a session in it would fail the transaction.
-            if contents.prunes && !plan.has_leases {
-                plan.guards.push(plan::not_written_after(&contents.prefix, true, plan.revision));
-            }
-        }
-        let change = v1::HistoryStatusRequest {
-            prefix_bytes: contents.common_prefix().to_vec().into(),
-            replaced_keys: plan.replaced.keys,
-            replaced_bytes: plan.replaced.bytes,
-            ..Default::default()
-        };
-        if change.replaced_keys > 0 && self.client.raw().is_irreversible(change).await? {
-            plan.irreversible = true;
-            warn_irreversible(self.name());
-        }
-        let flag = if is_import { "--prune" } else { "--delete" };
-        let kept = plan
-            .kept_leased
-            .iter()
-            .map(|key| format!("{flag} keeps {}: it has a lease or a TTL", quote_key(key)));
-        print_first(&kept.collect::<Vec<_>>());
-        if plan.ttl_writes > 0 {
-            let keys = count_keys(plan.ttl_writes);
-            print_stderr(&format!(
-                "warning: an undo cannot revert this {} for {keys} with a TTL",
-                self.name()
-            ));
-        }
-        if contents.is_nested {
-            parents::warn(&self.client, contents, &plan).await;
-        }
+
         // The plan is printed even if it does not fit a schema, because it shows why.
-        let rehearsal = if dry_run { apply::rehearse(&self.client, &mut plan).await } else { Ok(()) };
+        let rehearsal = if dry_run { plan.rehearse(store).await } else { Ok(()) };
+        let is_import = plan.operation == Operation::Import;
         if dry_run || !is_import && format != Format::Json {
-            output::print_stored(format, render::plan(format, &plan, self.name(), self.preview).as_bytes())?;
+            output::print_stored(format, render::plan(format, &plan, self.preview).as_bytes())?;
         }
         rehearsal?;
-        if is_import && !dry_run && plan.batches.len() > 1 {
-            print_stderr(&format!("the import is not atomic: it takes {} transactions", plan.batches.len()));
+        if is_import && !dry_run && plan.transactions() > 1 {
+            print_stderr(&format!("the import is not atomic: it takes {} transactions", plan.transactions()));
         }
+
         if dry_run || self.yes {
             return Ok(plan);
         }
-        let removed = plan.changes.iter().filter(|change| change.action == Action::Remove).count();
-        let existing = removed + count(&plan.changes, Action::Change) + plan.unchanged;
-        if contents.prunes && removed > existing / 2 {
-            let existing = count_keys(existing);
-            let prefix = quote_key(&contents.prefix);
-            print_stderr(&format!(
-                "{flag} would delete {removed} of {existing} in {prefix}; --dry-run lists them"
-            ));
+        if let Some(removal) = &plan.mass_removal {
+            print_stderr(removal);
             confirm("Continue anyway?").await?;
-        } else if !is_import && plan.replaced.keys > 0 && std::io::stdin().is_terminal() {
+        } else if !is_import && plan.replaced_keys > 0 && std::io::stdin().is_terminal() {
             confirm("Make these changes?").await?;
         }
         Ok(plan)
     }
 
     /// Prints the outcome, and fails unless all changes were written.
-    fn report(&self, plan: &Plan, applied: Applied, scopes: &[&[u8]]) -> Result<(), Failure> {
+    fn report(&self, plan: &Plan, applied: Applied<Error>, scopes: &[Vec<u8>]) -> Result<(), Failure> {
         let undo: Option<Vec<_>> =
             scopes.iter().map(|scope| revert_command(b"", scope, self.args, &applied.revisions)).collect();
-        let reverts_some = plan.changes.iter().flat_map(Change::writes).count() > plan.ttl_writes;
-        let can_undo = reverts_some && !applied.is_uncertain && !plan.irreversible;
-        let undo = undo.filter(|_| can_undo).map(|commands| commands.join("\n"));
+        let undo =
+            undo.filter(|_| plan.can_undo() && !applied.is_uncertain).map(|commands| commands.join("\n"));
         for change in &applied.expired {
-            Omission::Ended.report(&change.key);
+            print_stderr(&Omission::Ended.notice(&change.key));
         }
         let format = self.args.write_out;
-        let name = self.name();
-        output::print_stored(format, render::outcome(format, plan, &applied, undo.as_deref()).as_bytes())?;
-        if undo.is_some() && plan.schema.is_some() {
-            print_stderr("an undo keeps the new schema, and fails if the old keys do not fit it");
+        let is_refused = applied.written.is_empty() && applied.failure.as_ref().is_some_and(is_refusal);
+        if format == Format::Json || !is_refused {
+            output::print_stored(
+                format,
+                render::outcome(format, plan, &applied, undo.as_deref()).as_bytes(),
+            )?;
         }
-        if let Some(failure) = applied.failure {
-            if applied.is_refused && applied.written.is_empty() {
+        if undo.is_some() && !plan.schemas.is_empty() && !plan.reverts_schemas {
+            print_stderr("an undo keeps the new schema until the cluster's upgrade to 0.8 is finalized");
+        }
+
+        let interrupt = applied.is_interrupted.then(|| Failure::new(Code::Interrupted, "interrupted"));
+        if let Some(failure) = interrupt.or(applied.failure.map(Failure::from)) {
+            if is_refused {
                 return Err(failure);
             }
             let counts = if applied.is_uncertain { "the counts may be too low; " } else { "" };
+            let name = plan.operation.name();
             return Err(Failure::new(
                 failure.code,
                 format!("{failure}; {counts}to continue, run the {name} again"),
@@ -469,10 +306,10 @@ impl Job<'_> {
     }
 }
 
-/// Quotes a key for a message, and shortens a long one.
-pub(crate) fn quote_key(key: &[u8]) -> String {
-    const MAX_BYTES: usize = 200;
-    if key.len() <= MAX_BYTES { quoted_bytes(key) } else { quoted_bytes(&key[..MAX_BYTES]) + "…" }
+/// Whether running the command again would fail in the same way.
+fn is_refusal(error: &Error) -> bool {
+    matches!(error, Error::Invalid(_) | Error::Denied(_) | Error::Rejected(_))
+        || error.reason() == Some(Reason::UpgradeRequired)
 }
 
 #[cfg(test)]

@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 use clap::builder::NonEmptyStringValueParser;
-use lograft_client::{Client, Error, Reason, v1};
+use lograft_client::{Client, v1};
+use lograft_import::schemas::{applying_to, replacement};
 use lograft_types::schema_text;
 use lograft_types::text::{self, Limit};
 use serde_json::json;
@@ -77,7 +78,7 @@ pub fn run_subcommand(subcommand: &SchemaCommand) -> Result<(), Failure> {
             let client = client(args)?.with_message(&why.message);
             let json = read(file)?;
             let set = async {
-                let stored = applying_to(&client, prefix.as_bytes()).await?;
+                let stored = applying_to(client.raw(), prefix.as_bytes()).await?;
                 let set_schema = Some(replacement(&stored, prefix, json, overrides.as_deref()));
                 change(
                     &client,
@@ -105,29 +106,6 @@ pub(super) fn read(file: &Path) -> Result<String, Failure> {
         let json = text::read(reader, FILE_LIMIT)?;
         schema_text::within_limit(json).map_err(|why| io::Error::new(io::ErrorKind::FileTooLarge, why))
     })
-}
-
-/// Lists the schemas that apply to any key with a prefix. A node of 0.6 has none.
-pub(super) async fn applying_to(client: &Client, prefix: &[u8]) -> Result<Vec<v1::Schema>, Error> {
-    match client.schemas(prefix).await {
-        Err(error) if error.reason() == Some(Reason::UpgradeRequired) => Ok(Vec::new()),
-        listed => listed,
-    }
-}
-
-/// Returns the new schema of a prefix. It keeps the overrides, so that a forgotten flag leaves no canary unchecked.
-pub(super) fn replacement(
-    stored: &[v1::Schema],
-    prefix: &str,
-    json: String,
-    overrides: Option<&str>,
-) -> v1::Schema {
-    let old = stored.iter().find(|schema| schema.prefix == prefix).map(|schema| &*schema.overrides);
-    v1::Schema {
-        prefix: prefix.to_owned(),
-        json,
-        overrides: overrides.or(old).unwrap_or_default().to_owned(),
-    }
 }
 
 async fn change(client: &Client, args: &ClientArgs, request: v1::ApplyRequest) -> Result<(), Failure> {

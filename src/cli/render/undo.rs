@@ -5,6 +5,7 @@ use serde_json::json;
 use super::{Format, cell, line, line_with, table};
 use lograft_client::v1;
 use lograft_client::v1::undo_key::Action;
+pub use lograft_import::count_keys;
 
 /// The actions, in the order in which they are counted.
 const ACTIONS: [Action; 5] =
@@ -16,11 +17,6 @@ pub fn is_write(key: &v1::UndoKey) -> bool {
         Action::Create | Action::Restore | Action::Delete => true,
         Action::SkipChanged | Action::SkipLeaseExpired => false,
     }
-}
-
-/// Formats a number of keys: "1 key", "2 keys".
-pub fn count_keys(count: usize) -> String {
-    format!("{count} {}", if count == 1 { "key" } else { "keys" })
 }
 
 /// Formats the number of keys and schemas: "2 keys and 1 schema"; `None` if there are none.

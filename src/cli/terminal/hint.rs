@@ -15,19 +15,10 @@ pub(crate) fn wildcard(name: &[u8]) -> bool {
     true
 }
 
-/// Whether a prefix lacks a final separator, such as a slash or an underscore.
-pub(crate) fn ends_within_name(prefix: &[u8]) -> bool {
-    prefix.last().is_some_and(u8::is_ascii_alphanumeric)
-}
-
 /// Warns of a prefix that ends within a name.
 pub(crate) fn missing_slash(prefix: &[u8]) {
-    if ends_within_name(prefix) {
-        let [prefix, other, folder] =
-            ["", "2/x", "/"].map(|end| quoted_bytes(&[prefix, end.as_bytes()].concat()));
-        print_stderr(&format!(
-            "the prefix {prefix} has no final slash, so it also covers {other}: did you mean {folder}?"
-        ));
+    if lograft_import::ends_within_name(prefix) {
+        print_stderr(&lograft_import::missing_slash(prefix));
     }
 }
 

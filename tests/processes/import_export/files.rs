@@ -21,9 +21,8 @@ impl Store {
     }
 }
 
-/// tests/console checks the web console against the same examples.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_examples_of_the_web_console_give_the_same_keys() {
+async fn the_recorded_examples_give_their_keys() {
     let store = Store::start(&[]).await;
     let examples: Vec<Value> = serde_json::from_str(include_str!("../../fixtures/imports.json")).unwrap();
     for example in examples {

@@ -139,6 +139,14 @@ pub(super) const APPLY: Operation =
         .request("ApplyRequest", &[])
         .metered(Metering::Write);
 
+pub(super) const IMPORT: Operation = json("importFiles", "Import files in one revision", "ImportResponse")
+    .request("ImportRequest", &[])
+    .metered(Metering::Write);
+
+pub(super) const COPY: Operation = json("copy", "Copy or move keys in one revision", "ImportResponse")
+    .request("CopyRequest", &[])
+    .metered(Metering::Write);
+
 pub(super) const SCHEMAS: Operation = json("listSchemas", "List schemas", "SchemasResponse")
     .request("SchemasRequest", &["prefix", "start_after"]);
 

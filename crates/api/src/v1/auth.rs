@@ -65,13 +65,14 @@ impl Call {
 
     pub(crate) async fn who_am_i(self, _: v1::WhoAmIRequest) -> Result<v1::WhoAmIResponse, Error> {
         let reply = self.service().who_am_i(&self.context).await?;
-        let Caller { node, user, permissions } = reply.value;
+        let Caller { node, user, permissions, feature_level } = reply.value;
         Ok(v1::WhoAmIResponse {
             header: header(reply.header),
             node,
             user: user.unwrap_or_default(),
             permissions: Some(role("", &permissions, None)),
             clock_ms: unix_time_ms(),
+            feature_level: feature_level.into(),
         })
     }
 

@@ -552,6 +552,7 @@ const LISTED: [&str; 16] = [
     "lograft.v1.Cluster",
     "lograft.v1.History",
     "lograft.v1.Kv",
+    "lograft.v1.Import",
     "lograft.v1.Lease",
     "v3electionpb.Election",
     "v3lockpb.Lock",

@@ -43,6 +43,8 @@ pub struct Caller {
     pub user: Option<String>,
     /// The permissions of all of the user's roles, including those that others imply.
     pub permissions: Role,
+    /// The cluster's feature level, according to that node.
+    pub feature_level: u32,
 }
 
 impl Service {
@@ -71,7 +73,8 @@ impl Service {
             quota: Resources::default(),
         };
         let status = self.handle().status().await?;
-        let value = Caller { node: status.name, user: user.map(str::to_owned), permissions };
+        let feature_level = status.feature_level;
+        let value = Caller { node: status.name, user: user.map(str::to_owned), permissions, feature_level };
         Ok(Reply { header: status.header, value })
     }
 

@@ -3,15 +3,12 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
-use bytes::Bytes;
 use clap::Args;
 use itertools::Itertools;
 use lograft_client::{Client, Entry, Error, v1};
+use lograft_import::{CopyOptions, Notices, Operation, check_slashes, quote_key};
 
-use super::super::lifetime::Lifetimes;
-use super::file::{Contents, Record};
-use super::plan::not_written_after;
-use super::{Exclusions, Job, Operation, Preview, UNCHANGED, quote_key};
+use super::{Dialog, Exclusions, Preview, after_notices};
 use crate::cli::args::{ClientArgs, MessageArg};
 use crate::cli::exit::{Failure, print_stderr};
 use crate::cli::read_write::keys::not_empty;
@@ -35,7 +32,9 @@ source key has a lease or a TTL, a new key in the source stops it too. The outpu
 
 A key with a TTL keeps its deadline, and replaces a permanent key only with --permanent or --keep-ttls. Keys of
 granted leases, such as locks, are left out and named, and the command fails rather than overwrite one. --delete
-keeps all keys with a lease or a TTL.")]
+keeps all keys with a lease or a TTL.
+
+Keys keep their types. A schema goes along with its whole prefix, unless the target has one.")]
 pub struct CopyArgs {
     /// Key or prefix to read
     #[arg(value_parser = not_empty())]
@@ -70,75 +69,24 @@ pub struct CopyArgs {
 
 /// Copies or moves keys.
 pub async fn copy(args: &CopyArgs, operation: Operation) -> Result<(), Failure> {
-    let source = args.source.as_bytes();
-    let target = args.target.as_bytes();
-    check_slashes(source, target, args.prefix)?;
-    if source == target || args.prefix && (source.starts_with(target) || target.starts_with(source)) {
-        return Err(Failure::invalid("the source and the target overlap"));
-    }
+    let options = CopyOptions {
+        source: args.source.as_bytes().to_vec(),
+        target: args.target.as_bytes().to_vec(),
+        prefix: args.prefix,
+        removes_source: operation == Operation::Move,
+        delete: args.delete,
+        exclude: args.exclusions.names(),
+        permanent: args.permanent,
+        keep_ttls: args.keep_ttls,
+    };
     let client = client(&args.client)?.with_message(&args.why.message);
-    let mut contents = Contents {
-        name: quote_key(source),
-        prunes: args.delete,
-        protects_permanent_keys: !args.keep_ttls,
-        prefix: target.to_vec(),
-        source_prefix: source.to_vec(),
-        exclusions: args.exclusions.clone(),
-        ..Contents::default()
-    };
-    let entries = read(&client, source, args.prefix, 0).await?;
-    let newest = entries.iter().map(Entry::revision).max().unwrap_or(0);
-    // A guard covers a whole prefix, so a lock or a session in it would fail the transaction.
-    let has_leases = entries.iter().any(|entry| entry.lease().is_some());
-    let source_guard = (!has_leases).then(|| not_written_after(source, args.prefix, newest));
-    let lifetimes = Lifetimes::new(&client).find(&entries).await?;
-    for (entry, lifetime) in entries.into_iter().zip(lifetimes) {
-        let key = Bytes::from([target, &entry.key()[source.len()..]].concat());
-        let carried = lifetime.map(|lifetime| lifetime.for_copy(entry.key())).transpose()?;
-        let deadline_ms = match carried.transpose() {
-            Ok(_) if args.permanent => None,
-            Ok(deadline_ms) => deadline_ms,
-            Err(omission) => {
-                omission.report(entry.key());
-                contents.omitted.insert(key, omission);
-                continue;
-            }
-        };
-        if operation == Operation::Move {
-            contents.sources.insert(key.clone(), entry.clone());
-        }
-        contents.records.insert(key, Record { value: entry.into_value(), line: None, deadline_ms });
+    let mut notices = Notices::default();
+    let job = after_notices(options.read(client.raw(), &mut notices).await, &mut notices)?;
+    if job.is_empty() && !hint::wildcard(&options.source) && !args.prefix {
+        hint::keys_below(client.raw(), &options.source).await;
     }
-    if contents.records.is_empty() && !contents.omitted.is_empty() {
-        return Err(Failure::invalid("nothing was changed: every selected key is left out"));
-    }
-    if contents.records.is_empty() {
-        if !hint::wildcard(source) && !args.prefix {
-            hint::keys_below(client.raw(), source).await;
-        }
-        return Err(Failure::invalid(format!("nothing was changed: {} selects no key", contents.name)));
-    }
-    contents.remove_excluded()?;
-    let shared = &source[..source.iter().zip(target).take_while(|(one, other)| one == other).count()];
-    let mut ctrl_c = CtrlC::listen()?;
-    // An undo cannot restore a source that had a TTL, but it can take back a promotion. A permanent source must return.
-    let is_promotion = args.permanent && contents.sources.values().all(|source| source.lease().is_some());
-    let undoes_source = operation == Operation::Move && !is_promotion;
-    let scopes: &[_] = if undoes_source { &[source, target] } else { &[target] };
-    // One undo is atomic, but needs the permission for a prefix of both.
-    let is_permitted = async { Ok(undoes_source && client.count(shared).await.is_ok()) };
-    let common = ctrl_c.interruptible(is_permitted, UNCHANGED).await?.then_some(shared);
-    let job = Job {
-        operation,
-        contents,
-        source_guard,
-        schema: None,
-        preview: args.preview,
-        yes: args.yes,
-        args: &args.client,
-        client,
-    };
-    job.run(&mut ctrl_c, scopes, common).await
+    let dialog = Dialog { preview: args.preview, yes: args.yes, args: &args.client, client };
+    dialog.run(&job, &mut CtrlC::listen()?).await
 }
 
 /// Prints how two keys or prefixes differ, at one revision.
@@ -150,7 +98,8 @@ pub fn diff(
 ) -> Result<(), Failure> {
     let client = client(args)?;
     let is_prefix = is_prefix || names.iter().any(|name| name.ends_with(b"/"));
-    check_slashes(names[0], names[1], is_prefix)?;
+    check_slashes(names[0], names[1], is_prefix).map_err(Failure::invalid)?;
+    let exclusions = exclusions.names();
     if is_prefix {
         hint::missing_slash(names[1]);
     }
@@ -176,7 +125,13 @@ pub fn diff(
             let (one, other) = pair.left_and_right();
             let (rest, _) = one.or(other)?;
             let [one, other] = [one, other].map(|side| side.map(|(_, entry)| entry));
-            if one.map(Entry::value) == other.map(Entry::value) || exclusions.covers(&names, rest) {
+            let is_same = one.zip(other).is_some_and(|(one, other)| {
+                let [one_type, other_type] = [one, other].map(Entry::value_type);
+                let has_same_type =
+                    one_type.is_none() || other_type.is_none() || one_type.is_like(other_type);
+                one.value() == other.value() && has_same_type
+            });
+            if is_same || exclusions.covers(&names, rest) {
                 return None;
             }
             let (key, key_bytes) = text_or_bytes(rest);
@@ -194,19 +149,6 @@ pub fn diff(
         args.write_out,
         render::history::diff_below(args.write_out, &run(compare, "interrupted")?, names).as_bytes(),
     )
-}
-
-fn check_slashes(one: &[u8], other: &[u8], is_prefix: bool) -> Result<(), Failure> {
-    let why = match [one, other].map(|name| name.ends_with(b"/")) {
-        [true, false] | [false, true] if is_prefix => {
-            "only one of the prefixes ends with a slash: add the other one"
-        }
-        [true, _] | [_, true] if !is_prefix => {
-            "a name ends with a slash: give two whole keys, or two prefixes and --prefix"
-        }
-        _ => return Ok(()),
-    };
-    Err(Failure::invalid(why))
 }
 
 async fn read(client: &Client, name: &[u8], is_prefix: bool, revision: u64) -> Result<Vec<Entry>, Error> {

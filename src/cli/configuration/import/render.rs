@@ -2,34 +2,17 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use lograft_client::v1;
+use lograft_client::{Error, v1};
+use lograft_import::schemas::SchemaChange;
+use lograft_import::{Action, Applied, Change, Counts, Plan};
 use serde::Serialize;
 use serde_json::json;
 
 use super::Preview;
-use super::apply::Applied;
-use super::plan::{Action, Change, Plan, count};
 use crate::cli::args::Format;
 use crate::cli::render::history::{key_diff, version_of};
 use crate::cli::render::{cell, line, line_with, table};
 use crate::cli::terminal::output::visible;
-
-/// The numbers of keys, as in the JSON documents.
-#[derive(Serialize)]
-struct Counts {
-    added: usize,
-    changed: usize,
-    unchanged: usize,
-    removed: usize,
-}
-
-impl Counts {
-    fn new(changes: &[Change], unchanged: usize) -> Self {
-        let [added, changed, removed] =
-            [Action::Add, Action::Change, Action::Remove].map(|action| count(changes, action));
-        Self { added, changed, unchanged, removed }
-    }
-}
 
 /// The JSON form of a change.
 #[derive(Serialize)]
@@ -62,16 +45,20 @@ fn documents<'a>(plan: &Plan, changes: &'a [Change]) -> Vec<ChangeDoc<'a>> {
 
 /// Returns the value before and after a change, if the plan is to show them.
 fn values(plan: &Plan, change: &Change) -> Option<[Option<v1::KeyVersion>; 2]> {
-    let before = plan.old_values.as_ref()?.get(&change.key);
-    let after = (change.action != Action::Remove).then_some(&change.value);
-    Some([before, after].map(|value| value.map(|value| version_of(value))))
+    let before = plan.old_values.as_ref()?.get(&change.key).map(|(value, value_type)| (value, *value_type));
+    let kept_type = before.map(|(_, value_type)| value_type.inherited()).unwrap_or_default();
+    let new_type = if change.value_type.is_none() { kept_type } else { change.value_type };
+    let after = (change.action != Action::Remove).then_some((&change.value, new_type));
+    Some([before, after].map(|side| {
+        side.map(|(value, value_type)| v1::KeyVersion { r#type: value_type.to_field(), ..version_of(value) })
+    }))
 }
 
 /// How many changes a plan shows, unless it is a dry run.
 const PREVIEW_CHANGES: usize = 20;
 
-/// Renders the plan of an `operation`: the keys that would be written, then a summary.
-pub(super) fn plan(format: Format, plan: &Plan, operation: &str, preview: Preview) -> String {
+/// Renders a plan: the keys that would be written, then a summary.
+pub(super) fn plan(format: Format, plan: &Plan, preview: Preview) -> String {
     #[derive(Serialize)]
     struct PlanDoc<'a> {
         #[serde(flatten)]
@@ -80,17 +67,21 @@ pub(super) fn plan(format: Format, plan: &Plan, operation: &str, preview: Previe
         undoable: bool,
         #[serde(skip_serializing_if = "Option::is_none")]
         schema: Option<&'a str>,
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        schemas: Vec<&'a str>,
         keys: Vec<ChangeDoc<'a>>,
     }
-    let counts = Counts::new(&plan.changes, plan.unchanged);
-    let transactions = plan.batches.len();
-    let schema = plan.schema.as_ref().map(|schema| &*schema.prefix);
+    let counts = plan.counts();
+    let transactions = plan.transactions();
+    let operation = plan.operation.name();
+    let schemas: Vec<_> = plan.schemas.iter().map(|change| &*change.schema.prefix).collect();
     if format == Format::Json {
         return line(&PlanDoc {
             counts,
             atomic: transactions <= 1,
             undoable: !plan.irreversible && plan.ttl_writes == 0,
-            schema,
+            schema: schemas.first().copied(),
+            schemas,
             keys: documents(plan, &plan.changes),
         });
     }
@@ -110,16 +101,26 @@ pub(super) fn plan(format: Format, plan: &Plan, operation: &str, preview: Previe
         0 | 1 => String::new(),
         _ => format!("the {operation} is not atomic: it takes {transactions} transactions\n"),
     };
-    let schema = schema.map_or(String::new(), |prefix| format!("schema  {}\n", cell(prefix.as_bytes())));
+    let schema_line = |change: &SchemaChange| {
+        let source =
+            change.source.as_ref().map(|source| format!(" (moved from {})", cell(source.as_bytes())));
+        format!("schema  {}{}\n", cell(change.schema.prefix.as_bytes()), source.unwrap_or_default())
+    };
+    let schema: String = plan.schemas.iter().map(schema_line).collect();
     format!(
         "{keys}{more}{schema}{title}: {added} to add, {changed} to change, {unchanged} unchanged, {removed} to remove\n{atomicity}"
     )
 }
 
 /// Renders what an import did: each skipped key, a summary, and the command that reverts it.
-pub(super) fn outcome(format: Format, plan: &Plan, applied: &Applied, undo_command: Option<&str>) -> String {
+pub(super) fn outcome(
+    format: Format,
+    plan: &Plan,
+    applied: &Applied<Error>,
+    undo_command: Option<&str>,
+) -> String {
     let counts = Counts::new(&applied.written, plan.unchanged);
-    let complete = applied.failure.is_none();
+    let complete = applied.is_complete();
     if format == Format::Json {
         let skipped = documents(plan, &applied.conflicts);
         return line_with(
@@ -127,14 +128,11 @@ pub(super) fn outcome(format: Format, plan: &Plan, applied: &Applied, undo_comma
             json!({"skipped": skipped, "complete": complete, "undo_command": undo_command}),
         );
     }
-    if applied.is_refused && applied.written.is_empty() {
-        return String::new();
-    }
     let Counts { added, changed, unchanged, removed } = counts;
     let mut text = keys(format, plan, &applied.conflicts, |_| "skip");
     text += if complete { "done" } else { "incomplete" };
     text += &format!(": {added} added, {changed} changed, {unchanged} unchanged, {removed} removed");
-    if complete && plan.schema.is_some() {
+    if complete && !plan.schemas.is_empty() {
         text += ", schema set";
     }
     if !applied.conflicts.is_empty() {

@@ -5,20 +5,30 @@
 
 use std::collections::BTreeSet;
 
-use super::file::Contents;
-use super::plan::{Action, Plan};
-use super::quote_key;
-use crate::cli::exit::{Failure, print_stderr};
-use crate::cli::terminal::hint;
-use crate::cli::terminal::output::quoted_bytes;
+use lograft_types::shell::quoted_bytes;
+
+use crate::file::Contents;
+use crate::{Action, Notices, Plan, quote_key};
 
 /// A message lists at most this many replacements for a wildcard.
 const MAX_SUGGESTIONS: usize = 20;
 
+/// Whether a prefix lacks a final separator, such as a slash or an underscore.
+pub fn ends_within_name(prefix: &[u8]) -> bool {
+    prefix.last().is_some_and(u8::is_ascii_alphanumeric)
+}
+
+/// Returns the hint for a prefix that ends within a name.
+pub fn missing_slash(prefix: &[u8]) -> String {
+    let [prefix, other, folder] =
+        ["", "2/x", "/"].map(|end| quoted_bytes(&[prefix, end.as_bytes()].concat()));
+    format!("the prefix {prefix} has no final slash, so it also covers {other}: did you mean {folder}?")
+}
+
 /// Refuses a prefix without a final slash that names a folder, if the plan also changes a key beside that folder.
-pub(super) fn check_prefix(contents: &Contents, plan: &Plan) -> Result<(), Failure> {
+pub(crate) fn check_prefix(contents: &Contents, plan: &Plan, notices: &mut Notices) -> Result<(), String> {
     let prefix = &contents.prefix[..];
-    if !hint::ends_within_name(prefix) {
+    if !ends_within_name(prefix) {
         return Ok(());
     }
     let folder = [prefix, b"/"].concat();
@@ -27,7 +37,7 @@ pub(super) fn check_prefix(contents: &Contents, plan: &Plan) -> Result<(), Failu
         return Ok(());
     };
     if !rests(contents, plan).any(|rest| rest.starts_with(b"/")) {
-        hint::missing_slash(prefix);
+        notices.note(missing_slash(prefix));
         return Ok(());
     }
 
@@ -45,11 +55,12 @@ pub(super) fn check_prefix(contents: &Contents, plan: &Plan) -> Result<(), Failu
 
 /// Checks the exclusions that match no key. One with a `*` is refused. Any other may be misspelled, and is refused if
 /// the plan removes a key, unless `allows_removals`.
-pub(super) fn check_exclusions(
+pub(crate) fn check_exclusions(
     contents: &Contents,
     plan: &Plan,
     allows_removals: bool,
-) -> Result<(), Failure> {
+    notices: &mut Notices,
+) -> Result<(), String> {
     let excluded = contents.excluded.iter().chain(&plan.kept_excluded);
     let excluded: Vec<&[u8]> = excluded.filter_map(|key| key.strip_prefix(&contents.prefix[..])).collect();
     let unused = contents.exclusions.unused(&[&contents.source_prefix, &contents.prefix], &excluded);
@@ -62,7 +73,7 @@ pub(super) fn check_exclusions(
         )));
     }
     for name in &unused {
-        print_stderr(&format!("warning: --exclude {} matches no key", quote_key(name)));
+        notices.warn(format!("--exclude {} matches no key", quote_key(name)));
     }
     let removes = plan.changes.iter().any(|change| change.action == Action::Remove);
     if !unused.is_empty() && removes && !allows_removals {
@@ -73,8 +84,8 @@ pub(super) fn check_exclusions(
     Ok(())
 }
 
-fn refusal(why: &str) -> Failure {
-    Failure::invalid(format!("nothing was changed: {why}"))
+fn refusal(why: &str) -> String {
+    format!("nothing was changed: {why}")
 }
 
 /// The keys of the records and of the changes, without the prefix. A key may occur twice.

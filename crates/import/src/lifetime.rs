@@ -1,17 +1,17 @@
-//! When keys end, for the commands that carry a key with a TTL to another place.
+//! When keys end, for the operations that carry a key with a TTL to another place.
 //!
 //! A deadline is a time on the cluster's wall clock, so the clock of the machine that runs the command does not matter.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::{StreamExt, TryStreamExt, stream};
-use lograft_client::{Client, Entry, Error, Reason, v1};
+use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
+use lograft_proto::v1;
+use lograft_types::Reason;
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
-use super::import::quote_key;
-use crate::cli::exit::{Code, Failure, print_stderr};
+use crate::{Store, StoreError, quote_key, shared_prefix};
 
 /// The most keys in a node's page of TTLs.
 const PAGE_KEYS: usize = 1000;
@@ -20,7 +20,7 @@ const PAGE_KEYS: usize = 1000;
 const CONCURRENT_PAGES: usize = 4;
 
 /// How many entries [`Lifetimes::find`] handles in one round trip.
-pub(super) const BATCH_KEYS: usize = PAGE_KEYS * CONCURRENT_PAGES;
+pub const BATCH_KEYS: usize = PAGE_KEYS * CONCURRENT_PAGES;
 
 /// How many keys are asked about concurrently, if they cannot be listed.
 const CONCURRENT_QUERIES: usize = 64;
@@ -30,7 +30,7 @@ const TOLERANCE_MS: u64 = 2000;
 
 /// How long a key that had a lease lasts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Lifetime {
+pub enum Lifetime {
     /// It has a TTL of its own.
     Ttl(Ttl),
     /// It is attached to a granted lease, as a lock or a registration is.
@@ -43,16 +43,16 @@ pub(super) enum Lifetime {
 
 /// The TTL of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Ttl {
+pub struct Ttl {
     /// When it ends, in milliseconds since the Unix epoch.
-    pub(super) deadline_ms: u64,
+    pub(crate) deadline_ms: u64,
     /// How much of it has passed.
     elapsed_ms: u64,
 }
 
 impl Ttl {
     /// Whether a write with this deadline has given the key its TTL. The cluster lets a TTL run up to 1% slow.
-    pub(super) const fn ends_at(self, deadline_ms: u64) -> bool {
+    pub(crate) const fn ends_at(self, deadline_ms: u64) -> bool {
         let latest_ms = deadline_ms + TOLERANCE_MS + self.elapsed_ms / 100;
         deadline_ms <= self.deadline_ms + TOLERANCE_MS && self.deadline_ms <= latest_ms
     }
@@ -60,25 +60,30 @@ impl Ttl {
 
 /// Why a key is neither exported, imported nor copied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Omission {
+pub enum Omission {
+    /// It is attached to a granted lease.
     Granted,
+    /// It has expired, or was deleted.
     Ended,
 }
 
 impl Omission {
-    /// Names the key on stderr.
-    pub(super) fn report(self, key: &[u8]) {
+    /// Returns the message that names the key.
+    pub fn notice(self, key: &[u8]) -> String {
         let why = match self {
             Self::Granted => "it belongs to a granted lease",
             Self::Ended => "it has expired, or was deleted",
         };
-        print_stderr(&format!("leaving out {}: {why}", quote_key(key)));
+        format!("leaving out {}: {why}", quote_key(key))
     }
 }
 
 impl Lifetime {
     /// The deadline that a copy of `key` gets, or why it gets no copy.
-    pub(super) fn for_copy(self, key: &[u8]) -> Result<Result<u64, Omission>, Failure> {
+    ///
+    /// # Errors
+    /// Fails if the key was replaced.
+    pub fn for_copy<E: StoreError>(self, key: &[u8]) -> Result<Result<u64, Omission>, E> {
         match self {
             Self::Ttl(ttl) => Ok(Ok(ttl.deadline_ms)),
             Self::Granted => Ok(Err(Omission::Granted)),
@@ -86,66 +91,70 @@ impl Lifetime {
             Self::Replaced => {
                 let why =
                     format!("{} has lost its TTL while it was read: run the command again", quote_key(key));
-                Err(Failure::new(Code::ConditionFailed, why))
+                Err(E::with_reason(Reason::ConditionFailed, why))
             }
         }
     }
 }
 
 /// Asks a cluster when its keys end.
-pub(super) struct Lifetimes<'a> {
-    client: &'a Client,
+#[derive(Debug)]
+pub struct Lifetimes<'a, S> {
+    store: &'a S,
     /// A moment, and the cluster's time then. It is read only if a key has a lease or a deadline.
     clock: OnceCell<(Instant, u64)>,
 }
 
-impl<'a> Lifetimes<'a> {
-    pub(super) fn new(client: &'a Client) -> Self {
-        Self { client, clock: OnceCell::new() }
+impl<'a, S: Store> Lifetimes<'a, S> {
+    /// Prepares to ask a store.
+    pub fn new(store: &'a S) -> Self {
+        Self { store, clock: OnceCell::new() }
     }
 
     /// The cluster's time, in milliseconds since the Unix epoch.
-    async fn now_ms(&self) -> Result<u64, Error> {
-        let read =
-            || async { self.client.raw().who_am_i().await.map(|node| (Instant::now(), node.clock_ms)) };
+    async fn now_ms(&self) -> Result<u64, S::Error> {
+        let read = || async { self.store.who_am_i().await.map(|node| (Instant::now(), node.clock_ms)) };
         let (read_at, clock_ms) = self.clock.get_or_try_init(read).await?;
         Ok(clock_ms + read_at.elapsed().as_millis() as u64)
     }
 
     /// The moment at which a deadline passes; `None` if it has passed.
-    pub(super) async fn moment(&self, deadline_ms: u64) -> Result<Option<Instant>, Error> {
+    pub(crate) async fn moment(&self, deadline_ms: u64) -> Result<Option<Instant>, S::Error> {
         let left_ms = deadline_ms.saturating_sub(self.now_ms().await?);
         Ok((left_ms > 0).then(|| Instant::now() + Duration::from_millis(left_ms)))
     }
 
-    /// Returns the present lifetime of each entry that has a lease, and `None` for the others. They must be in key order.
-    pub(super) async fn find(&self, entries: &[Entry]) -> Result<Vec<Option<Lifetime>>, Error> {
-        let pages = entries.chunks(PAGE_KEYS).map(|page| self.list(leased_keys(page)));
+    /// Returns the present lifetime of each key. They must be in order, with `None` for each that had no lease.
+    ///
+    /// # Errors
+    /// Fails if the store does.
+    pub async fn find(&self, entries: &[Option<&[u8]>]) -> Result<Vec<Option<Lifetime>>, S::Error> {
+        let pages: Vec<_> =
+            entries.chunks(PAGE_KEYS).map(|page| self.list(leased_keys(page)).boxed()).collect();
         let found = match stream::iter(pages).buffered(CONCURRENT_PAGES).try_concat().await {
             Ok(found) => found,
             // The node runs 0.6, or the user may read these keys, but not their common prefix.
             Err(error)
                 if matches!(error.reason(), Some(Reason::UnknownMethod | Reason::PermissionDenied)) =>
             {
-                let queries = leased_keys(entries).into_iter().map(|key| self.query(key));
+                let queries: Vec<_> = entries.iter().flatten().map(|key| self.query(key).boxed()).collect();
                 stream::iter(queries).buffered(CONCURRENT_QUERIES).try_collect().await?
             }
             Err(error) => return Err(error),
         };
         let mut found = found.into_iter();
-        Ok(entries.iter().map(|entry| entry.lease().and_then(|_| found.next())).collect())
+        Ok(entries.iter().map(|entry| entry.and_then(|_| found.next())).collect())
     }
 
-    async fn list(&self, keys: Vec<&[u8]>) -> Result<Vec<Lifetime>, Error> {
+    async fn list(&self, keys: Vec<&[u8]>) -> Result<Vec<Lifetime>, S::Error> {
         let mut found = Vec::new();
         while let rest @ ([first, .., last] | [first @ last]) = &keys[found.len()..] {
-            let shared = first.iter().zip(*last).take_while(|(one, other)| one == other).count();
             let request = v1::ListTtlsRequest {
-                prefix_bytes: Bytes::copy_from_slice(&first[..shared]),
+                prefix_bytes: Bytes::copy_from_slice(shared_prefix(first, last)),
                 start_bytes: Bytes::copy_from_slice(first),
                 ..Default::default()
             };
-            let page = self.client.raw().list_ttls(request).await?;
+            let page = self.store.list_ttls(request).await?;
             let now_ms = self.now_ms().await?;
             for key in rest {
                 found.push(match page.keys.binary_search_by(|listed| listed_key(listed).cmp(key)) {
@@ -161,9 +170,9 @@ impl<'a> Lifetimes<'a> {
         Ok(found)
     }
 
-    async fn query(&self, key: &[u8]) -> Result<Lifetime, Error> {
+    async fn query(&self, key: &[u8]) -> Result<Lifetime, S::Error> {
         let request = v1::KeyTtlRequest { key_bytes: Bytes::copy_from_slice(key), ..Default::default() };
-        match self.client.raw().key_ttl(request).await {
+        match self.store.key_ttl(request).await {
             Ok(found) => {
                 let own = found.ttl_ms.zip(found.left_ms).filter(|_| found.renewable);
                 Ok(lifetime(found.ttl_ms.is_some(), own, self.now_ms().await?))
@@ -174,8 +183,8 @@ impl<'a> Lifetimes<'a> {
     }
 }
 
-fn leased_keys(entries: &[Entry]) -> Vec<&[u8]> {
-    entries.iter().filter(|entry| entry.lease().is_some()).map(Entry::key).collect()
+fn leased_keys<'a>(entries: &[Option<&'a [u8]>]) -> Vec<&'a [u8]> {
+    entries.iter().flatten().copied().collect()
 }
 
 fn listed_key(listed: &v1::ListedTtl) -> &[u8] {

@@ -5,13 +5,11 @@
 //!
 //! Names are relative to a prefix, which an export records in a comment on the first line.
 
+use lograft_types::shell::{prefix_flag, quoted};
 use serde_json::Value;
 
-use super::file::{Contents, Invalid};
-use super::quote_key;
-use crate::cli::configuration::history::prefix_flag;
-use crate::cli::terminal::hint::ends_within_name;
-use crate::cli::terminal::output::quoted;
+use crate::file::{Contents, Invalid};
+use crate::{ends_within_name, quote_key};
 
 /// Starts the comment that records the prefix as a JSON string.
 const HEADER: &str = "# lograft prefix: ";
@@ -35,13 +33,13 @@ const EVALUATED_NAMES: [&str; 14] = [
 ];
 
 /// Returns the first line of an export.
-pub(in crate::cli) fn header(prefix: &[u8]) -> Result<String, &'static str> {
+pub fn header(prefix: &[u8]) -> Result<String, &'static str> {
     let prefix = str::from_utf8(prefix).map_err(|_| "the prefix is not UTF-8")?;
     Ok(format!("{HEADER}{}\n", Value::from(prefix)))
 }
 
 /// Returns the assignment of one variable, or why it could not be read back.
-pub(in crate::cli) fn line(name: &[u8], value: &[u8]) -> Result<String, &'static str> {
+pub fn line(name: &[u8], value: &[u8]) -> Result<String, &'static str> {
     let name = str::from_utf8(name).ok().filter(|name| is_name(name));
     let name = name.ok_or("the part after the prefix is not a variable name (letters, digits and _)")?;
     if EVALUATED_NAMES.contains(&name) {
@@ -77,7 +75,7 @@ fn is_name(name: &str) -> bool {
 }
 
 /// Parses a file. Each key is `prefix`, or else the prefix that the file records, followed by a name.
-pub(super) fn parse(text: &str, prefix: Option<&[u8]>, contents: &mut Contents) -> Result<(), Invalid> {
+pub(crate) fn parse(text: &str, prefix: Option<&[u8]>, contents: &mut Contents) -> Result<(), Invalid> {
     // An editor or git may have changed all line breaks, also those within quotes.
     let text = &text.replace("\r\n", "\n");
     let mut rest = &text[..];
@@ -112,12 +110,12 @@ pub(super) fn parse(text: &str, prefix: Option<&[u8]>, contents: &mut Contents) 
 }
 
 /// Whether a file begins as an export does.
-pub(super) fn is_export(text: &str) -> bool {
+pub(crate) fn is_export(text: &str) -> bool {
     text.starts_with(HEADER)
 }
 
 /// Checks that a name does not run into the end of the prefix.
-pub(super) fn check_separator(prefix: &[u8], name: &str) -> Result<(), String> {
+pub(crate) fn check_separator(prefix: &[u8], name: &str) -> Result<(), String> {
     if !ends_within_name(prefix) || name.starts_with('_') {
         return Ok(());
     }

@@ -1,28 +1,18 @@
 //! `--exclude`: the keys that `import`, `cp`, `mv` and `diff` leave out.
 
-use std::ffi::OsString;
-use std::os::unix::ffi::OsStrExt;
-
-use clap::Args;
-
-use crate::cli::read_write::keys::not_empty;
-
-#[derive(Clone, Debug, Default, Args)]
-pub struct Exclusions {
-    /// Leave out this key or folder on both sides, named with or without the prefix; may be repeated
-    #[arg(long, value_name = "NAME", value_parser = not_empty())]
-    exclude: Vec<OsString>,
-}
+/// The names of keys and folders to leave out, each with or without the prefix.
+#[derive(Clone, Debug, Default)]
+pub struct Exclusions(pub Vec<Vec<u8>>);
 
 impl Exclusions {
     /// Whether to leave out the keys that consist of one of the prefixes and `rest`.
-    pub(in crate::cli) fn covers(&self, prefixes: &[&[u8]], rest: &[u8]) -> bool {
-        self.exclude.iter().any(|name| selects(name.as_bytes(), prefixes, rest))
+    pub fn covers(&self, prefixes: &[&[u8]], rest: &[u8]) -> bool {
+        self.0.iter().any(|name| selects(name, prefixes, rest))
     }
 
     /// The names that cover none of `rests`.
-    pub(super) fn unused(&self, prefixes: &[&[u8]], rests: &[&[u8]]) -> Vec<&[u8]> {
-        let names = self.exclude.iter().map(|name| name.as_bytes());
+    pub(crate) fn unused(&self, prefixes: &[&[u8]], rests: &[&[u8]]) -> Vec<&[u8]> {
+        let names = self.0.iter().map(Vec::as_slice);
         names.filter(|name| !rests.iter().any(|rest| selects(name, prefixes, rest))).collect()
     }
 }

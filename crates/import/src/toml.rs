@@ -3,10 +3,10 @@
 use lograft_document::{Member, Node};
 use toml::de::{DeTable, DeValue};
 
-use super::file::Invalid;
+use crate::file::Invalid;
 
 /// Reads a document. Integers become decimal, and dates become text.
-pub(super) fn parse(text: &str) -> Result<Node, Invalid> {
+pub(crate) fn parse(text: &str) -> Result<Node, Invalid> {
     // The library would keep CRLF within a string of several lines.
     let text = &text.replace("\r\n", "\n");
     let breaks: Vec<usize> = text.match_indices('\n').map(|(at, _)| at).collect();

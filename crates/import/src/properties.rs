@@ -1,30 +1,60 @@
 //! Java's properties. Each key is the prefix, followed by a name with its dots.
 
+use std::num::NonZeroUsize;
+
 use java_properties::{LineContent, PropertiesIter};
 use regex::{Captures, Regex};
 
-use super::env::check_separator;
-use super::file::{Contents, Invalid};
+use crate::documents::{self, PROFILE_NAMES};
+use crate::env::check_separator;
+use crate::file::{Contents, Invalid};
 
-/// Parses a file as `Properties.load` does, but refuses a name that occurs twice.
-pub(super) fn parse(text: &str, contents: &mut Contents) -> Result<(), Invalid> {
+/// One assignment.
+pub(crate) struct Property {
+    line: usize,
+    name: String,
+    value: String,
+}
+
+/// Parses a file as `Properties.load` does, and returns its selected documents, or the only one. As in Spring Boot, the
+/// comment `#---` or `!---` separates documents, and empty ones do not count.
+pub(crate) fn parse(text: &str, selected: &[NonZeroUsize]) -> Result<Vec<Vec<Property>>, Invalid> {
     // The library drops a last line that ends with a backslash.
     let text = join_surrogates(text) + "\n\n";
-    let is_comment: Vec<bool> = text
-        .lines()
-        .flat_map(|line| line.split('\r'))
-        .map(|line| line.trim_start().starts_with(['#', '!']))
-        .collect();
+    let lines: Vec<&str> = text.lines().flat_map(|line| line.split('\r')).collect();
+    let line_at = |number: usize| lines.get(number - 1).copied().unwrap_or_default();
 
+    let mut all = Vec::new();
+    let mut document = Vec::new();
     for parsed in PropertiesIter::new_with_encoding(text.as_bytes(), encoding_rs::UTF_8) {
         let parsed = match parsed.map_err(|error| error.line_number().unwrap_or(1)) {
             Ok(parsed) => parsed,
             // The library also unescapes comments, such as `# see C:\users`.
-            Err(line) if is_comment.get(line - 1) == Some(&true) => continue,
+            Err(line) if line_at(line).trim_start().starts_with(['#', '!']) => continue,
             Err(line) => return Err(Invalid::at(line, r"\u begins no character: write a backslash as \\")),
         };
         let line = parsed.line_number();
-        let LineContent::KVPair(name, value) = parsed.consume_content() else { continue };
+        match parsed.consume_content() {
+            LineContent::KVPair(name, value) => document.push(Property { line, name, value }),
+            LineContent::Comment(_) if matches!(line_at(line).trim_end(), "#---" | "!---") => {
+                all.push(std::mem::take(&mut document));
+            }
+            LineContent::Comment(_) => {}
+        }
+    }
+    all.push(document);
+    all.retain(|document| !document.is_empty());
+
+    let chosen = documents::select(all, selected, |document| {
+        let profile = document.iter().find(|property| PROFILE_NAMES.contains(&&*property.name));
+        documents::description(document[0].line, &document[0].name, profile.map(|profile| &*profile.value))
+    })?;
+    Ok(if chosen.is_empty() { vec![Vec::new()] } else { chosen })
+}
+
+/// Adds the keys of a document. Unlike Java, it refuses a name that occurs twice.
+pub(crate) fn add(document: Vec<Property>, contents: &mut Contents) -> Result<(), Invalid> {
+    for Property { line, name, value } in document {
         if name.is_empty() {
             return Err(Invalid::at(line, "a name is empty"));
         }
@@ -68,7 +98,7 @@ mod tests {
             let text: String =
                 pairs.iter().map(|(name, value)| format!("{}={}\n", escape(name), escape(value))).collect();
             let mut contents = Contents::default();
-            parse(&text, &mut contents).map_err(|invalid| invalid.why).unwrap();
+            add(parse(&text, &[]).unwrap().remove(0), &mut contents).unwrap();
             let imported = contents.records.iter().map(|(key, record)| (&key[..], &record.value[..]));
             assert!(
                 imported.eq(pairs.iter().map(|(key, value)| (key.as_bytes(), value.as_bytes()))),

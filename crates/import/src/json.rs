@@ -10,43 +10,50 @@ use std::time::UNIX_EPOCH;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use lograft_document::{MAX_DEPTH, Member, Node};
+use lograft_types::ValueType;
 use lograft_types::text::TextReader;
 use serde::Deserialize;
 use serde::de::{Deserializer, IgnoredAny, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
-use super::super::lifetime::Omission;
-use super::file::{Contents, Invalid};
-use super::format::ImportFormat;
+use crate::Format;
+use crate::comments::starts_comment;
+use crate::file::{Contents, Invalid, Record};
+use crate::lifetime::Omission;
 
 /// Whether the start of a file is empty, or has an object on a line of its own that is a record or precedes another line.
-pub(super) fn starts_jsonl(start: &str) -> bool {
-    let mut lines = start.trim().lines();
-    let Some(first) = lines.next() else { return true };
-    serde_json::from_str::<Members<'_>>(first).is_ok_and(|Members(members)| {
-        lines.next().is_some() || members.iter().any(|(name, _)| name == "key" || name == "key64")
-    })
+pub(crate) fn starts_jsonl(start: &str) -> bool {
+    let Some(first) = start.trim().lines().next() else { return true };
+    let has_key = |Members(members)| members.iter().any(|(name, _)| name == "key" || name == "key64");
+    starts_with_two_values(start) || serde_json::from_str(first).is_ok_and(has_key)
+}
+
+/// Whether an object on a line of its own precedes another line that is not a comment.
+pub(crate) fn starts_with_two_values(start: &str) -> bool {
+    let mut lines = start.lines().filter(|line| !line.trim().is_empty());
+    lines.next().is_some_and(is_object) && lines.next().is_some_and(|line| !starts_comment(line))
 }
 
 /// Whether the start of a file is that of an export in jsonl.
-pub(super) fn starts_export(start: &str) -> bool {
+pub(crate) fn starts_export(start: &str) -> bool {
     start.lines().next().is_none_or(|first| parse_line(first).is_ok())
 }
 
-pub(super) fn is_object(text: &str) -> bool {
+pub(crate) fn is_object(text: &str) -> bool {
     text.trim_start().starts_with('{') && serde_json::from_str::<IgnoredAny>(text).is_ok()
 }
 
 /// Whether a file is an object of strings with whole keys, as `--format json` exports it.
-pub(super) fn is_flat_export(text: &str, prefix: &[u8]) -> bool {
+pub(crate) fn is_flat_export(text: &str, prefix: &[u8]) -> bool {
     serde_json::from_str(text).is_ok_and(|Members(members)| {
         members.iter().all(|(_, value)| value.get().starts_with('"'))
             && members.iter().any(|(name, _)| name.as_bytes().starts_with(prefix))
     })
 }
 
-/// Recognizes the format of a file that is not jsonl; `None` if it is not JSON.
-pub(super) fn detect(text: &str, prefix: &[u8], prunes: bool) -> Option<ImportFormat> {
+/// Recognizes the format of a file that is not jsonl; `None` if it is not JSON. If a wrong guess `is_costly`, only an
+/// object within the object shows that it is nested.
+pub(crate) fn detect(text: &str, prefix: &[u8], is_costly: bool) -> Option<Format> {
     #[derive(Deserialize)]
     struct Response {
         header: Header,
@@ -57,21 +64,25 @@ pub(super) fn detect(text: &str, prefix: &[u8], prunes: bool) -> Option<ImportFo
     }
     let text = text.trim();
     if !text.starts_with('{') {
-        return text.starts_with('[').then_some(ImportFormat::Consul);
+        return text.starts_with('[').then_some(Format::Consul);
     }
     if serde_json::from_str::<Response>(text).is_ok_and(|response| response.header.cluster_id.is_some()) {
-        return Some(ImportFormat::Etcd);
+        return Some(Format::Etcd);
     }
-    let is_whole_key = |name: &str| name.contains('/') || name.as_bytes().starts_with(prefix);
     let is_nested = serde_json::from_str(text).is_ok_and(|Members(members)| {
-        members.iter().any(|(_, value)| !prunes || value.get().starts_with('{'))
-            && !members.iter().any(|(name, _)| is_whole_key(name))
+        let slashed = members.iter().filter(|(name, _)| name.contains('/')).count();
+        // The export of another prefix has only strings, and mostly a slash in every name.
+        let may_be_export = slashed == members.len()
+            || slashed > 0 && members.iter().all(|(_, value)| value.get().starts_with('"'));
+        !may_be_export
+            && !members.iter().any(|(name, _)| name.as_bytes().starts_with(prefix))
+            && members.iter().any(|(_, value)| !is_costly || value.get().starts_with('{'))
     });
-    Some(if is_nested { ImportFormat::NestedJson } else { ImportFormat::Json })
+    Some(if is_nested { Format::NestedJson } else { Format::Json })
 }
 
 /// Parses jsonl, of which `text` has been read. Blank lines and unknown fields are ignored.
-pub(super) fn parse_lines(
+pub(crate) fn parse_lines(
     mut text: String,
     mut reader: TextReader<impl Read>,
     contents: &mut Contents,
@@ -81,7 +92,7 @@ pub(super) fn parse_lines(
         for record in text.lines() {
             line += 1;
             if !record.trim().is_empty() {
-                let (key, value, deadline_ms) = parse_line(record).map_err(|why| {
+                let (key, parsed) = parse_line(record).map_err(|why| {
                     let is_cut =
                         serde_json::from_str::<IgnoredAny>(record).is_err_and(|error| error.is_eof());
                     let cause = if is_cut && !text.ends_with('\n') {
@@ -91,19 +102,18 @@ pub(super) fn parse_lines(
                     };
                     Invalid::at(line, why + cause)
                 })?;
-                contents.add_until(line, key, value, deadline_ms)?;
+                contents.add_record(key, Record { line: Some(line), ..parsed })?;
             }
         }
         text.clear();
         reader.read_line(&mut text, contents.limit("a line of jsonl"))?;
     }
+    contents.find_nulls();
     Ok(())
 }
 
-/// A key, its value and its deadline, if any, in milliseconds since the Unix epoch.
-type Pair = (Vec<u8>, Vec<u8>, Option<u64>);
-
-fn parse_line(text: &str) -> Result<Pair, String> {
+/// Returns a key and its record.
+fn parse_line(text: &str) -> Result<(Vec<u8>, Record), String> {
     #[derive(Deserialize)]
     #[serde(expecting = "an object with a key and a value")]
     struct Line<'a> {
@@ -114,6 +124,8 @@ fn parse_line(text: &str) -> Result<Pair, String> {
         value64: Option<String>,
         #[serde(borrow)]
         expiring: Option<&'a RawValue>,
+        #[serde(borrow, rename = "type")]
+        value_type: Option<&'a RawValue>,
     }
     #[derive(Deserialize)]
     #[serde(expecting = r#"an object with "at" and a value in "expiring""#)]
@@ -129,9 +141,14 @@ fn parse_line(text: &str) -> Result<Pair, String> {
         (None, Some(key)) => decode("key64", &key)?,
         _ => return Err(r#"a line of jsonl needs either "key" or "key64""#.to_owned()),
     };
+    // Files from other tools may have a field of this name, with any value.
+    let value_type =
+        line.value_type.and_then(|value_type| parse_part(value_type.get()).ok()).unwrap_or_default();
+    let record =
+        |value: Vec<u8>, deadline_ms| Record { value: value.into(), value_type, line: None, deadline_ms };
     // Beside a value, a flag of this name is an unknown field like any other.
     let Some(expiring) = line.expiring.filter(|expiring| expiring.get().starts_with('{')) else {
-        return Ok((key, line_value(line.value, line.value64)?, None));
+        return Ok((key, record(line_value(line.value, line.value64)?, None)));
     };
     if line.value.is_some() || line.value64.is_some() {
         return Err(r#"the value of a key with a TTL belongs inside "expiring""#.to_owned());
@@ -140,7 +157,7 @@ fn parse_line(text: &str) -> Result<Pair, String> {
     let Expiring { at, value, value64 } = parse_part(expiring.get())?;
     let deadline = humantime::parse_rfc3339(&at).ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
     let deadline = deadline.ok_or(r#""at" is not a time in UTC, such as 2027-01-21T08:30:00Z"#)?;
-    Ok((key, line_value(value, value64)?, Some(deadline.as_millis() as u64)))
+    Ok((key, record(line_value(value, value64)?, Some(deadline.as_millis() as u64))))
 }
 
 fn line_value(value: Option<&RawValue>, value64: Option<String>) -> Result<Vec<u8>, String> {
@@ -152,7 +169,7 @@ fn line_value(value: Option<&RawValue>, value64: Option<String>) -> Result<Vec<u
 }
 
 /// Parses one object that maps keys to values. If the format `is_detected`, refuses a file that looks nested.
-pub(super) fn parse_object(text: &str, is_detected: bool, contents: &mut Contents) -> Result<(), Invalid> {
+pub(crate) fn parse_object(text: &str, is_detected: bool, contents: &mut Contents) -> Result<(), Invalid> {
     let Members(members) = parse_file(text)?;
     if is_detected && members.iter().any(|(name, value)| !name.contains('/') && value.get().starts_with('{'))
     {
@@ -165,7 +182,8 @@ pub(super) fn parse_object(text: &str, is_detected: bool, contents: &mut Content
     for (key, value) in members {
         let line = lines.advance_to(value);
         if value.get() == "null" {
-            contents.add_null(line, key.into_bytes())?;
+            contents.mark_null(Some(line), key.as_bytes(), ValueType::NONE, false);
+            contents.add(line, key.into_bytes(), Vec::new())?;
             continue;
         }
         let value = stored_value(value).map_err(|why| Invalid::at(line, why))?;
@@ -175,7 +193,7 @@ pub(super) fn parse_object(text: &str, is_detected: bool, contents: &mut Content
 }
 
 /// Parses a document of any shape.
-pub(super) fn parse_nested(text: &str) -> Result<Node, Invalid> {
+pub(crate) fn parse_nested(text: &str) -> Result<Node, Invalid> {
     node(parse_file(text)?, &mut Lines::new(text), 0)
 }
 
@@ -203,7 +221,7 @@ fn node(value: &RawValue, lines: &mut Lines<'_>, depth: usize) -> Result<Node, I
 }
 
 /// Parses the output of `consul kv export`. Folders, which are empty keys that end in a slash, are skipped.
-pub(super) fn parse_consul(text: &str, contents: &mut Contents) -> Result<(), Invalid> {
+pub(crate) fn parse_consul(text: &str, contents: &mut Contents) -> Result<(), Invalid> {
     #[derive(Deserialize)]
     #[serde(expecting = "an object with a key, flags and a value")]
     struct Pair {
@@ -227,7 +245,7 @@ pub(super) fn parse_consul(text: &str, contents: &mut Contents) -> Result<(), In
 }
 
 /// Parses the output of `etcdctl get -w json`, which omits fields that are empty or zero.
-pub(super) fn parse_etcd(text: &str, contents: &mut Contents) -> Result<(), Invalid> {
+pub(crate) fn parse_etcd(text: &str, contents: &mut Contents) -> Result<(), Invalid> {
     #[derive(Deserialize)]
     struct Response<'a> {
         header: Header,
@@ -296,7 +314,14 @@ fn decode(field: &str, base64: &str) -> Result<Vec<u8>, String> {
 }
 
 fn parse_file<'a, T: Deserialize<'a>>(text: &'a str) -> Result<T, Invalid> {
-    serde_json::from_str(text).map_err(|error| Invalid::at(error.line().max(1), without_position(&error)))
+    serde_json::from_str(text).map_err(|error| {
+        let line = error.line().max(1);
+        let rest = text.lines().nth(line - 1).and_then(|text| text.get(error.column().saturating_sub(1)..));
+        if rest.is_some_and(starts_comment) {
+            return Invalid::at(line, "a comment is not closed, or this format does not allow one");
+        }
+        Invalid::at(line, without_position(&error))
+    })
 }
 
 /// Parses a part of the file. The caller knows its line.
