@@ -33,7 +33,7 @@ def test_compare_copy_move_and_undo(page, cluster):
     page.review("folder-move")
     cluster.set("staging/b", "4")
     page.press("Move")
-    page.wait_for_text("dialog", "nothing was written")
+    page.wait_for_text("dialog", "has changed since the dry run")
     page.press("Cancel")
     choose(page, "Move", "prod/")
     page.press("Move")
@@ -58,7 +58,7 @@ def test_a_copy_gives_a_permanent_key_a_ttl_only_on_request(page, cluster):
     ):
         cluster.set(f"{folder}k", "10")
         choose(page, "Copy", folder)
-        page.wait_for_text("dialog", "is permanent")
+        page.wait_for_text("dialog", "would begin to expire")
         page.click("dialog .check", box)
         page.press("Review")
         page.press("Copy")

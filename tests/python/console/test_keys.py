@@ -467,7 +467,7 @@ def test_exports_equal_those_of_the_command_line(page, cluster):
     cluster.http("DELETE", "/v1/kv", prefix="out/")
 
 
-def test_import_shows_its_plan_and_spares_changed_keys(page, cluster):
+def test_import_shows_its_plan_and_writes_nothing_if_a_key_has_changed(page, cluster):
     cluster.set_many({f"in/many/{at}": "" for at in range(300)} | {b"in/\xff": BINARY, "in/mixed": MIXED})
     exported = cluster.run("export", "--prefix", "in/")
     cluster.http("DELETE", "/v1/kv", prefix="in/")
@@ -478,7 +478,7 @@ def test_import_shows_its_plan_and_spares_changed_keys(page, cluster):
     assert cluster.run("export", "--prefix", "in/") == exported
 
     import_file(page, cluster, b'{"key":"in/a","value":"1"}\n{"key":"in/b"}\n')
-    page.wait_for_text("dialog", 'Line 2: a line needs either "value" or "value64"')
+    page.wait_for_text("dialog", 'line 2: a line of jsonl needs either "value" or "value64"')
     page.press("Cancel")
 
     document = {"in/a": {"n": 12345678901234567890}, "in/raced": "mine", "in/many/1": "", "elsewhere": "x"}
@@ -487,10 +487,26 @@ def test_import_shows_its_plan_and_spares_changed_keys(page, cluster):
     page.review("keys-import")
     cluster.set("in/raced", "theirs")
     page.press("Import 2 keys")
-    page.wait_for_text("dialog", "changed during the import")
-    found = [cluster.get(key) for key in ("in/a", "in/raced", "elsewhere")]
-    assert found == [b'{"n":12345678901234567890}', b"theirs", None]
+    page.wait_for_text("dialog", "has changed since the dry run")
+    assert [cluster.get(key) for key in ("in/a", "in/raced", "elsewhere")] == [None, b"theirs", None]
     cluster.http("DELETE", "/v1/kv", prefix="in/")
+
+
+def test_a_yaml_file_is_imported_with_its_types_and_exported_with_them(page, cluster):
+    cluster.set("typed/kept", "1")
+    page.open("keys/typed/")
+    import_file(page, cluster, b"a: 1\n---\ndb: {port: '80', tls: no}\n")
+    page.wait_for_text("dialog .error", "several documents")
+    page.type("dialog input[placeholder]", "1, 2")
+    page.press("Review")
+    page.wait_for_text("dialog .warning", "YAML 1.1")
+    page.press("Import 3 keys")
+    page.wait_for_text("#toasts", "Imported 3 keys")
+    page.press("Export")
+    page.press("Export")
+    exported = page.downloaded("typed.jsonl").read_text()
+    assert '"type":"text"' in exported and exported == cluster.run("export", "typed/")
+    cluster.http("DELETE", "/v1/kv", prefix="typed/")
 
 
 def test_the_tree_works_by_keyboard(page, cluster):

@@ -31,11 +31,11 @@ def test_copy_and_move_carry_deadlines_and_leave_granted_leases_alone(page, clus
     cluster.set("leased/to/taken", "old", lease=lease)
     page.open("keys/leased/from/")
     choose(page, verb, "leased/to/")
-    page.wait_for_text("dialog .error", "leased/to/taken belongs to a granted lease")
+    page.wait_for_text("dialog .error", "(leased/to/taken) with a granted lease")
 
     cluster.http("DELETE", "/v1/kv", prefix="leased/to/taken")
     page.press("Review")
-    page.wait_for_text("dialog", "leaves out 1 key with a lease")
+    page.wait_for_text("dialog", "leased/from/held: it belongs to a granted lease")
     # A registration changes all the time.
     cluster.set("leased/from/held", "new", lease=lease)
     page.press(verb)
@@ -80,7 +80,7 @@ def test_export_and_import_carry_deadlines(page, cluster, lease):
     cluster.set("leased/token", "secret")
     expired = b'{"key":"leased/old","expiring":{"at":"2001-01-01T00:00:00Z","value":"v"}}\n'
     import_file(page, cluster, file.read_bytes() + expired)
-    page.wait_for_text("dialog", "leaves out 1 key whose deadline has passed")
+    page.wait_for_text("dialog", "leased/old: it has expired")
     page.press("Import 2 keys")
     page.wait_for_text("#toasts", "Imported 2 keys")
     assert [minutes_left(cluster, f"leased/{name}") for name in ("plain", "token")] == [None, 10]

@@ -28,7 +28,7 @@ static FILES: &[(&str, &str)] = files! {
     "index.html" "base.css" "widgets.css" "views.css" "keys.css"
     "app.js" "api.js" "dom.js" "format.js" "session.js" "widgets.js" "overview.js"
     "chart.js" "keys.js" "tree.js" "tree-model.js" "key.js" "folder.js" "editor.js" "json.js" "diff.js"
-    "transfer.js" "import-file.js" "history.js" "undo.js" "locks.js" "cluster.js"
+    "transfer.js" "plan.js" "history.js" "undo.js" "locks.js" "cluster.js"
     "highlight.js" "kubernetes.js" "copy.js" "access.js" "traffic.js"
 };
 

@@ -31,7 +31,7 @@ export class ApiError extends Error {
 /** The reads that a node can serve from its own state, and those that it cannot serve without a quorum. */
 const SERIALIZABLE_READS = /^\/v1\/(kv|tree|usage|search|history)$/;
 const QUORUM_READS = /^\/v1\/(locks|leases|ttl|auth|history\/status)/;
-const KEY_WRITES = /^\/v1\/(kv|txn|undo|leases|ttl)/;
+const KEY_WRITES = /^\/v1\/(kv|txn|import|copy|undo|leases|ttl)/;
 
 /** Aborted while the node reaches no quorum, which ends the reads that wait for one. */
 let quorum = new AbortController();
@@ -110,6 +110,12 @@ export async function get(path, query, signal) {
 export const send = async (method, path, query, body) =>
   (await request(method, path, { query, body, signal: AbortSignal.timeout(WRITE_TIMEOUT_MS) })).json();
 
+/** Returns the response to the dry run of a request with a JSON body. */
+export async function rehearse(path, body, signal) {
+  const ended = AbortSignal.any([signal, AbortSignal.timeout(READ_TIMEOUT_MS)]);
+  return (await request("POST", path, { body: JSON.stringify({ ...body, dry_run: true }), signal: ended })).json();
+}
+
 export const txn = (transaction) => send("POST", "/v1/txn", {}, JSON.stringify(transaction));
 
 /** Yields the documents of a response with Server-Sent Events. */
@@ -140,7 +146,7 @@ export const keyPath = (key) =>
 export const isAt = (key, revision) => ({ key64: btoa(key), mod_revision: revision });
 
 /** A transaction that sets a key if its mod_revision is `revision`, which is 0 for a new key. */
-export const conditionalSet = (key, value, revision, ttl_ms, keep_lease = revision > 0) => ({
+const conditionalSet = (key, value, revision, ttl_ms, keep_lease = revision > 0) => ({
   compare: [isAt(key, revision)],
   success: [{ set: { key64: btoa(key), value64: btoa(bytesToKey(value)), keep_lease, ttl_ms } }],
 });

@@ -37,12 +37,13 @@ export async function undoOutlook(change, values, signal) {
     if (signal.aborted) throw error;
   });
   if (!status) return { canUndo: false, note: notice("warning", "It is unknown whether this can be undone.") };
-  const { irreversible } = status;
-  const note = irreversible
+  return { canUndo: !status.irreversible, note: undoNote(status.irreversible, values) };
+}
+
+export const undoNote = (irreversible, values) =>
+  irreversible
     ? notice("warning", `This cannot be undone: history could not keep ${values}. Export first to have a copy.`)
     : h("p.soft", `You can undo this as long as history keeps ${values}.`);
-  return { canUndo: !irreversible, note };
-}
 
 /** Runs an undo, or its dry run, to the end. */
 async function run(selection, signal, progress) {
