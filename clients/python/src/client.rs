@@ -15,6 +15,7 @@ use crate::convert::{Data, Number, Row, Seconds, at_most_one, limit_or_max, past
 use crate::error::{invalid, raise};
 use crate::feed::Feed;
 use crate::hold::{Held, Hold};
+use crate::import::{self, CopyOptions, FileOptions, Shared, Source};
 use crate::parser::Parser;
 use crate::registration::{Registration, function_check};
 use crate::runtime::{Local, Runtime, lock};
@@ -288,6 +289,33 @@ impl Client {
         let session = self.session(py)?;
         let client = session.client.with_message(message);
         Ok(Call::start(session.runtime, async move { Ok(client.delete_prefix(prefix).await?) }))
+    }
+
+    fn import_files(
+        &self,
+        py: Python<'_>,
+        prefix: Data,
+        sources: Vec<Source>,
+        options: FileOptions,
+        shared: Shared,
+    ) -> PyResult<Call> {
+        let session = self.session(py)?;
+        let request = import::import(&session.client, prefix, sources, options, shared)?;
+        Ok(Call::start(session.runtime, async move { Ok(import::report(request.await?)) }))
+    }
+
+    fn copy(
+        &self,
+        py: Python<'_>,
+        source: Data,
+        target: Data,
+        is_move: bool,
+        options: CopyOptions,
+        shared: Shared,
+    ) -> PyResult<Call> {
+        let session = self.session(py)?;
+        let request = import::copy(&session.client, source, target, is_move, options, shared);
+        Ok(Call::start(session.runtime, async move { Ok(import::report(request.await?)) }))
     }
 
     fn set_schema(

@@ -11,6 +11,7 @@ mod document;
 mod error;
 mod feed;
 mod hold;
+mod import;
 mod log;
 mod parser;
 mod registration;

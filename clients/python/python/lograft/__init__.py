@@ -25,6 +25,7 @@ from ._errors import (
 )
 from ._feeds import AsyncMirror, AsyncParsedMirror, AsyncWatch, Mirror, ParsedMirror, Watch
 from ._holds import AsyncLease, AsyncLock, Lease, Lock
+from ._imports import Report
 from ._native import __version__
 from ._registration import AsyncRegistration, Registration
 from ._txn import AsyncTxn, Condition, Key, Txn, TxnResult, key
@@ -59,6 +60,7 @@ __all__ = [
     "PermissionDeniedError",
     "Registration",
     "RejectedError",
+    "Report",
     "Schema",
     "Snapshot",
     "Stale",

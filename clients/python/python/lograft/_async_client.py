@@ -27,12 +27,13 @@ from ._data import (
 from ._errors import LockHeldError
 from ._feeds import AsyncMirror, AsyncParsedMirror, AsyncWatch, OpeningFeed
 from ._holds import AsyncLease, AsyncLock, Default, Lease, Lock, fence, lease_id
+from ._imports import CopyOptions, ImportOptions, Report, Source, start_copy, start_import, to_report
 from ._parser import Parse, Parser, V
 from ._registration import AsyncRegistration, Check, native_check
 from ._txn import AsyncTxn
 
 if TYPE_CHECKING:
-    from typing_extensions import Self
+    from typing_extensions import Self, Unpack
 
 
 class AsyncClient(AsyncOnly, BaseClient):
@@ -177,6 +178,18 @@ class AsyncClient(AsyncOnly, BaseClient):
     async def renew(self, key: Data) -> bool:
         """Restart the TTL that a key was set with, and return whether the key exists."""
         return await finish(self._native.renew(key))
+
+    async def import_files(self, prefix: Data, *sources: Source, **options: Unpack[ImportOptions]) -> Report:
+        """Import files below a prefix; see `Client.import_files`."""
+        return to_report(await finish(start_import(self._native, prefix, sources, options)))
+
+    async def copy(self, source: Data, target: Data, **options: Unpack[CopyOptions]) -> Report:
+        """Copy a key, or all keys with a prefix; see `Client.copy`."""
+        return to_report(await finish(start_copy(self._native, source, target, options, is_move=False)))
+
+    async def move(self, source: Data, target: Data, **options: Unpack[CopyOptions]) -> Report:
+        """Move a key, or all keys with a prefix; see `Client.move`."""
+        return to_report(await finish(start_copy(self._native, source, target, options, is_move=True)))
 
     async def set_schema(
         self, prefix: str, schema: Mapping[str, Any] | str, *, overrides: str | None = None

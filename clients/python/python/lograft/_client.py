@@ -24,12 +24,13 @@ from ._data import (
 from ._errors import LockHeldError
 from ._feeds import Mirror, ParsedMirror, Watch
 from ._holds import AsyncLease, AsyncLock, Default, Lease, Lock, fence, lease_id
+from ._imports import CopyOptions, ImportOptions, Report, Source, start_copy, start_import, to_report
 from ._parser import Parse, Parser, V
 from ._registration import Check, Registration, native_check
 from ._txn import Txn
 
 if TYPE_CHECKING:
-    from typing_extensions import Self
+    from typing_extensions import Self, Unpack
 
 
 class Client(BaseClient):
@@ -211,6 +212,36 @@ class Client(BaseClient):
         Raises `RejectedError` if the key is permanent, or attached to a lease, such as a lock's.
         """
         return self._native.renew(key).wait()
+
+    def import_files(self, prefix: Data, *sources: Source, **options: Unpack[ImportOptions]) -> Report:
+        """Import files below a prefix, as `lograft import` does. Later sources win.
+
+        A source is a path, a pair of a file's name and its contents, or a mapping that is read as JSON:
+
+            client.import_files("app/", "base.yaml", {"db": {"port": 5432}}, prune=True)
+
+        Up to 10,000 writes and 2 MiB are one revision. If another client changes one of those keys
+        meanwhile, nothing is written, and `ConditionFailedError` is raised. A larger import that stops
+        halfway raises `UnknownOutcomeError`, and a repetition writes the rest.
+
+        The keyword arguments are the flags of `lograft import`: `prune`, `exclude`, `dry_run`, `yes`,
+        `message`, `format`, `documents`, `indexed_lists`, `allow_empty`, `schema` and `overrides`. With
+        `if_plan`, it applies only the plan of a dry run, and with `atomic` only one of a single revision.
+        """
+        return to_report(start_import(self._native, prefix, sources, options).wait())
+
+    def copy(self, source: Data, target: Data, **options: Unpack[CopyOptions]) -> Report:
+        """Copy a key, or with `prefix=True` all keys with a prefix, as `lograft cp` does.
+
+        The keys keep their types and deadlines, and a schema goes along with its whole prefix. Beside
+        `permanent` and `keep_ttls`, it has `prune`, `exclude`, `dry_run`, `if_plan`, `yes`, `atomic` and
+        `message`, and is atomic, like `import_files`.
+        """
+        return to_report(start_copy(self._native, source, target, options, is_move=False).wait())
+
+    def move(self, source: Data, target: Data, **options: Unpack[CopyOptions]) -> Report:
+        """Like `copy`, and delete each source together with the write of its copy."""
+        return to_report(start_copy(self._native, source, target, options, is_move=True).wait())
 
     def set_schema(
         self, prefix: str, schema: Mapping[str, Any] | str, *, overrides: str | None = None

@@ -24,6 +24,7 @@ __all__ = [
 __version__: str
 
 _T = TypeVar("_T")
+_Report: TypeAlias = tuple[list[list[bytes]], int, list[str], list[int], list[str], bool, str]
 _Data: TypeAlias = str | bytes
 _Entry: TypeAlias = tuple[bytes, bytes, int, int, int, int | None]
 _Cause: TypeAlias = Literal["deleted", "expired", "revoked"] | None
@@ -104,6 +105,16 @@ class Client:
         message: str,
     ) -> Call[bool]: ...
     def delete_prefix(self, prefix: _Data, message: str) -> Call[int]: ...
+    def import_files(
+        self,
+        prefix: _Data,
+        sources: Sequence[str | PathLike[str] | tuple[str, _Data]],
+        options: dict[str, Any],
+        shared: dict[str, Any],
+    ) -> Call[_Report]: ...
+    def copy(
+        self, source: _Data, target: _Data, is_move: bool, options: dict[str, Any], shared: dict[str, Any]
+    ) -> Call[_Report]: ...
     def set_schema(self, prefix: str, json: str, overrides: str | None) -> Call[object]: ...
     def delete_schema(self, prefix: str) -> Call[object]: ...
     def schemas(self, prefix: _Data) -> Call[builtins.list[tuple[str, str, str]]]: ...
