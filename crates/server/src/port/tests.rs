@@ -538,7 +538,7 @@ async fn reflection_streams_are_limited_and_leave_slots_for_lease_holders() {
     LeaseClient::new(port.channel().await).keep_alive(tokio_stream::pending()).await.unwrap();
 }
 
-const LISTED: [&str; 16] = [
+const LISTED: [&str; 17] = [
     "etcdserverpb.Auth",
     "etcdserverpb.Cluster",
     "etcdserverpb.KV",

@@ -18,7 +18,7 @@ async fn first_batch(
         prefix: b"",
         revision,
         entries: client.list("").at_revision(revision),
-        lifetimes: Lifetimes::new(client),
+        lifetimes: Lifetimes::new(client.raw()),
         ended_leases: None,
         skips_ttls,
         has_begun: false,
