@@ -6,6 +6,7 @@ use std::num::NonZeroUsize;
 
 use bytes::Bytes;
 use lograft_proto::v1;
+use lograft_types::schema_text;
 use lograft_types::text::TextReader;
 
 use crate::file::{Contents, Invalid, Record};
@@ -194,7 +195,8 @@ impl Import {
             return Ok(None);
         };
         let prefix = str::from_utf8(prefix).map_err(|_| "the prefix of a schema must be UTF-8")?;
-        Ok(Some(schemas::replacement(&cluster.schemas, prefix, json.clone(), overrides.as_deref())))
+        let json = schema_text::within_limit(json.clone()).map_err(|why| format!("the schema: {why}"))?;
+        Ok(Some(schemas::replacement(&cluster.schemas, prefix, json, overrides.as_deref())))
     }
 
     fn empty_contents(&self, name: &str) -> Contents {
