@@ -3,9 +3,11 @@
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use futures_util::future::try_join3;
+use lograft_types::Slash;
 
-use crate::file::{Contents, Record};
+use crate::file::{Absent, Contents, Record};
 use crate::lifetime::Lifetimes;
+use crate::parents::slash_at;
 use crate::plan::not_written_after;
 use crate::store::{self, Listing, Stored, invalid};
 use crate::{Cluster, Exclusions, Job, Notices, Operation, Store, nulls, quote_key, schemas};
@@ -60,6 +62,7 @@ impl CopyOptions {
         }
 
         contents.find_nulls();
+        merge_like_overrides(&mut contents);
         let rules = nulls::Rules::new(cluster.schemas.iter().collect(), std::slice::from_ref(&contents));
         rules.apply(&mut contents, &cluster, notices).map_err(invalid::<S::Error>)?;
         let schemas = schemas::take_along(operation, &source_schemas, &contents, &cluster, notices);
@@ -133,6 +136,18 @@ impl CopyOptions {
         }
         Ok(contents)
     }
+}
+
+/// Lets the lists and nulls of a copy replace what the target has there, so that a promotion gives the document that the
+/// canary had.
+fn merge_like_overrides(contents: &mut Contents) {
+    contents.is_nested = contents.has_types();
+    let lists = contents.records.iter().filter_map(|(key, record)| {
+        let is_list = |at: &usize| key[*at] == b'/' && slash_at(key, record.value_type, *at) == Slash::List;
+        (contents.prefix.len()..key.len()).find(is_list).map(|at| key.slice(..at))
+    });
+    let names = lists.chain(contents.nulls.keys().cloned());
+    contents.absent.extend(names.map(|name| (name, Absent::ImportedKeys)));
 }
 
 /// Checks that two names are both keys, or both prefixes.

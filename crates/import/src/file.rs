@@ -26,6 +26,15 @@ const MAX_BYTES: usize = 128 << 20;
 /// The limit for the formats that people write by hand.
 const MAX_HANDWRITTEN_BYTES: usize = 16 << 20;
 
+/// Which stored keys a job removes under a name, although it does not prune.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Absent {
+    /// All, since they belong to the document of a schema.
+    AllKeys,
+    /// Only the permanent ones with a type. Any other may not be a setting, as a lock is not.
+    ImportedKeys,
+}
+
 /// A value to write.
 #[derive(Debug, Default)]
 pub struct Record {
@@ -81,8 +90,10 @@ pub(crate) struct Contents {
     pub(crate) has_names: bool,
     /// The nulls. Each has a record, unless it has removed a mapping of an earlier file.
     pub(crate) nulls: BTreeMap<Bytes, Null>,
-    /// The names that must be neither a folder nor, without a record, a key.
-    pub(crate) absent: Vec<Bytes>,
+    /// The names under which only the records may remain, because a null or a list replaces what is there.
+    pub(crate) absent: BTreeMap<Bytes, Absent>,
+    /// The size of all keys that were made of the prefix and a name.
+    pub(crate) named_key_bytes: usize,
     /// What may be read otherwise than its author has meant.
     pub(crate) warnings: Vec<String>,
     /// What a warning says before the line: the file's name, if there are several.
@@ -172,6 +183,11 @@ impl Contents {
         if !key.starts_with(&self.prefix) {
             self.outside += 1;
             return Ok(());
+        }
+        if self.has_names {
+            // Each key repeats the prefix, so a small file can have very large keys.
+            self.named_key_bytes += key.len();
+            self.limit("the keys of a file together").check(self.named_key_bytes)?;
         }
         match self.records.entry(key.into()) {
             Entry::Vacant(slot) => {

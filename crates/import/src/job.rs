@@ -8,7 +8,10 @@ use crate::lifetime::Omission;
 use crate::plan::not_written_after;
 use crate::schemas::SchemaChange;
 use crate::store::invalid;
-use crate::{Action, Notices, Plan, Store, StoreError, batches, count_keys, mistakes, parents, quote_key};
+use crate::{
+    Action, Notices, Plan, Store, StoreError, batches, count_keys, mistakes, parents, quote_key,
+    shared_prefix,
+};
 
 /// A transaction can compare two prefixes of this size, on any version of the cluster.
 const MAX_GUARDED_KEYS: usize = 25_000;
@@ -110,6 +113,14 @@ impl Job {
             parents::resolve(store, contents, &mut plan, notices).await?;
         }
         plan.sort();
+        if self.operation == Operation::Import {
+            // Without a prefix, a removal may lie outside what the records have in common.
+            for scope in &mut plan.undo_scopes {
+                for change in &plan.changes {
+                    scope.truncate(shared_prefix(scope, &change.key).len());
+                }
+            }
+        }
 
         batches::divide(store, &mut plan).await?;
         self.check_size::<S::Error>(&mut plan, mode)?;

@@ -123,9 +123,11 @@ impl Contents {
     }
 }
 
-/// Whether text begins as `[0]` does.
+/// Whether text begins with an index such as `[0]`, which ends a name. A pattern such as `[0-9]+` does not.
 fn starts_index(text: &[u8]) -> bool {
-    matches!(text, [b'[', b'0'..=b'9', ..])
+    let Some(rest) = text.strip_prefix(b"[") else { return false };
+    let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
+    digits > 0 && matches!(rest[digits..], [b']'] | [b']', b'.' | b'[' | b'/', ..])
 }
 
 /// The form that the spellings of Spring and .NET have in common.

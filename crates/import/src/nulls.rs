@@ -6,7 +6,7 @@ use lograft_document::{NullRule, Schema};
 use lograft_proto::v1;
 use lograft_types::ValueType;
 
-use crate::file::{Contents, Record};
+use crate::file::{Absent, Contents, Record};
 use crate::parents::is_in;
 use crate::schemas::has_key;
 use crate::{Cluster, Notices, quote_key};
@@ -100,8 +100,10 @@ impl<'a> Rules<'a> {
             } else if contents.records.remove(&key).is_some() {
                 dropped.push(format!("{}: under its schema, null means no key", quote_key(&key)));
             }
-            if schema.is_some() || !is_stored {
-                contents.absent.push(key);
+            if schema.is_some() {
+                contents.absent.insert(key, Absent::AllKeys);
+            } else if !is_stored {
+                contents.absent.insert(key, Absent::ImportedKeys);
             }
         }
         notices.note_first(dropped);

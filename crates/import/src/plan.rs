@@ -14,7 +14,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::batches::{self, Batch};
-use crate::file::{Contents, Invalid, Record};
+use crate::file::{Absent, Contents, Invalid, Record};
 use crate::lifetime::{Lifetime, Lifetimes};
 use crate::parents::is_in;
 use crate::schemas::SchemaChange;
@@ -182,7 +182,7 @@ impl Plan {
             plan.remove_absent(store, contents).await?;
         }
         // A null that has become no key is moved too.
-        for source in contents.absent.iter().filter(|key| !contents.records.contains_key(*key)) {
+        for source in contents.absent.keys().filter(|key| !contents.records.contains_key(*key)) {
             if let Some(source) = contents.sources.get(source) {
                 plan.remove(source);
             }
@@ -195,19 +195,20 @@ impl Plan {
         self.changes.sort_by(|one, other| (is_removal(one), &one.key).cmp(&(is_removal(other), &other.key)));
     }
 
-    /// Plans to remove the keys and folders that a null replaces.
+    /// Plans to remove the keys and folders that a null or a list replaces.
     async fn remove_absent<S: Store>(&mut self, store: &S, contents: &Contents) -> Result<(), S::Error> {
         let revision = self.revision;
-        let read = |name: Bytes| async move {
+        let read = |(name, absent): (Bytes, Absent)| async move {
             let entries: Vec<_> = store::list(store, &name, revision, Listing::Pairs).try_collect().await?;
-            Ok::<_, S::Error>((name, entries))
+            Ok::<_, S::Error>((name, absent, entries))
         };
         let mut lists =
             stream::iter(contents.absent.clone()).map(read).buffer_unordered(CONCURRENT_READS).boxed();
         let mut found = BTreeMap::new();
-        while let Some((name, entries)) = lists.try_next().await? {
-            let is_absent = |Stored { key, value_type, .. }: &Stored| {
-                let is_kept = contents.records.contains_key(key) || contents.excludes(key);
+        while let Some((name, absent, entries)) = lists.try_next().await? {
+            let is_absent = |Stored { key, value_type, is_leased, .. }: &Stored| {
+                let is_other = absent == Absent::ImportedKeys && (value_type.is_none() || *is_leased);
+                let is_kept = is_other || contents.records.contains_key(key) || contents.excludes(key);
                 (*key == name || is_in(key, *value_type, &name)) && !is_kept
             };
             found.extend(entries.into_iter().filter(is_absent).map(|entry| (entry.key.clone(), entry)));

@@ -22,7 +22,7 @@ fn import(
     let records = contents.records.iter().map(|(key, record)| {
         format!("{}={}<{}>", name(key), String::from_utf8_lossy(&record.value), record.value_type.to_field())
     });
-    let absent = contents.absent.iter().map(|key| format!("-{}", name(key)));
+    let absent = contents.absent.keys().map(|key| format!("-{}", name(key)));
     let notices = notices.take().into_iter().map(|notice| format!("| {}", notice.message));
     Ok(records.chain(absent).chain(notices).collect::<Vec<_>>().join(" "))
 }
@@ -259,4 +259,19 @@ fn the_memory_for_aliases_is_known_before_they_are_expanded() {
     let reserve = |bytes| if bytes < 1 << 20 { Ok(()) } else { Err(()) };
     assert_eq!(reserve_for_reading("a.yaml", text.as_bytes(), None, reserve), Err(()));
     assert_eq!(reserve_for_reading("a.yaml", b"a: &a [x]\nb: *a", None, reserve), Ok(()));
+}
+
+#[test]
+fn a_name_that_only_begins_like_an_index_replaces_nothing() {
+    let files = [("a.yaml", "{'[0-9]+': a, 'v[1]x': b}"), ("b.yaml", "{'[1-5]x': c, 'v[2]y': d}")];
+    assert_eq!(read(&files).unwrap(), "[0-9]+=a<text> [1-5]x=c<text> v[1]x=b<text> v[2]y=d<text>");
+}
+
+#[test]
+fn a_long_prefix_counts_for_each_name() {
+    let prefix = Some([&[b'p'; 99][..], b"/"].concat());
+    let options = ImportOptions { prefix, max_file_bytes: Some(250), ..ImportOptions::default() };
+    for name in ["a.env", "a.properties"] {
+        assert_refused(import(options.clone(), &current(), &[(name, "A=1\nB=2\nC=3\n")]), &["together"]);
+    }
 }

@@ -22,7 +22,6 @@ pub mod marks;
 mod membership;
 pub mod mismatch;
 mod names;
-pub mod nested;
 mod quoting;
 mod reason;
 pub mod schema_text;

@@ -169,3 +169,46 @@ async fn only_yaml_exports_an_infinity() {
     assert_eq!(store.ok("export app/ --format yaml", ""), "limit: .inf\n");
     store.fails("export app/ --format nested-json", "", INVALID_INPUT, "app/limit");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_promotion_gives_the_document_that_the_canary_had() {
+    let store = Store::start(&[]).await;
+    let import = "import - --format yaml --indexed-lists --prefix";
+    store.ok(&format!("{import} app/"), "{hosts: [a, b], tls: null, labels: {}, limit: 1}");
+    store.ok(&format!("{import} canary/a/"), "{hosts: [c], tls: {key: k}, labels: {team: blue}}");
+    let seen: Value = {
+        let mirror = store.client.mirror("app/").overrides(["canary/a/"]).await.expect("a mirror");
+        mirror.snapshot().nested().expect("a document")
+    };
+    store.ok("mv canary/a/ app/ --prefix --yes", "");
+    assert_eq!((&store.document("app/"), &seen["hosts"]), (&seen, &json!(["c"])));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_null_over_a_mapping_deletes_only_imported_keys_and_can_be_undone() {
+    let store = Store::start(&[]).await;
+    fs::write(store.dir.path().join("base.yaml"), "{a: {x: 1}, db: {host: h}}").expect("a file");
+    fs::write(store.dir.path().join("later.yaml"), "db: null").expect("a file");
+    store.ok("import base.yaml", "");
+    store.ok("set db/lock held --ttl 1h", "");
+    store.ok("set db/note mine", "");
+    let before = store.pairs("").await;
+
+    let report = store.ok("import base.yaml later.yaml", "");
+    assert_eq!(store.pairs("db/").await, pairs(&[("db/lock", "held"), ("db/note", "mine")]));
+    store.undo(&report);
+    assert_eq!(store.pairs("").await, before);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn overrides_that_form_no_document_take_only_deletions() {
+    let store = Store::start(&[]).await;
+    store.ok("schema set app/ - --overrides canary/", r#"{"properties": {"limit": {"type": "integer"}}}"#);
+    for key in ["canary/a/tls/key", "canary/a/tls/name", "app/tls"] {
+        store.ok(&format!("set {key} x"), "");
+    }
+    store.fails("set canary/a/limit many", "", INVALID_INPUT, "also a key");
+    store.ok("del canary/a/tls/key", "");
+    store.ok("del canary/a/tls/name", "");
+    store.ok("set canary/a/limit 2", "");
+}

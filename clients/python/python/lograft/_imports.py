@@ -142,6 +142,9 @@ def start_import(
         given["schema"] = encode_schema(given["schema"])
     if given["format"] is None and all(isinstance(source, Mapping) for source in sources):
         given["format"] = "nested-json"
+    has_mapping = any(isinstance(source, Mapping) for source in sources)
+    if has_mapping and given["format"] not in (None, "nested-json", "json", "yaml"):
+        raise TypeError(f"a mapping cannot be read as {given['format']}: let the files' names decide")
     return client.import_files(prefix, [_source(source) for source in sources], given, given)
 
 

@@ -17,6 +17,7 @@ use prost::Message;
 use super::{bound, either, text_or_bytes};
 use crate::call::Call;
 
+/// The files of an import, and the documents that it takes from each.
 const MAX_FILES: usize = 16;
 
 /// Each warning may repeat the name of its file.
@@ -42,8 +43,10 @@ const MAX_WARNINGS: usize = 200;
 impl Call {
     pub(crate) async fn import(self, request: v1::ImportRequest) -> Result<v1::ImportResponse, Error> {
         self.service().require_authentication(&self.context)?;
-        if request.files.len() > MAX_FILES {
-            return Err(Error::invalid(format!("an import may have {MAX_FILES} files")));
+        if request.files.len().max(request.documents.len()) > MAX_FILES {
+            return Err(Error::invalid(format!(
+                "an import may have {MAX_FILES} files, and {MAX_FILES} documents"
+            )));
         }
         let store = Planner::new(self.clone(), request.encoded_len(), request.message);
         store.reserve(PARSED_SCHEMA_BYTES * request.schema.len())?;

@@ -60,7 +60,13 @@ fn check_schema(
 
         let mut findings = after.check(folder)?;
         if !is_new && !findings.violations.is_empty() {
-            keep_added(&mut findings, before.check(folder)?)?;
+            let earlier = before.check(folder)?;
+            if !earlier.is_unreadable {
+                keep_added(&mut findings, earlier)?;
+            } else if write.command.only_deletes() {
+                // Deletions repair such a folder, one key at a time. Any other write must leave it valid.
+                continue;
+            }
         }
         findings.violations.retain(|violation| !of_prefix.contains(&violation.identity));
         if folder == prefix {

@@ -37,6 +37,8 @@ pub(super) struct Findings {
     pub(super) violations: Vec<Violation>,
     /// Why they are not all, if so.
     pub(super) cut_short: Option<Stop>,
+    /// Whether the keys form no document, which hides any other violation.
+    pub(super) is_unreadable: bool,
     _memory: Vec<PoolPermit>,
 }
 
@@ -79,6 +81,10 @@ impl Findings {
     fn one(violation: Violation) -> Self {
         Self { violations: vec![violation], ..Self::default() }
     }
+
+    fn unreadable(violation: Violation) -> Self {
+        Self { is_unreadable: true, ..Self::one(violation) }
+    }
 }
 
 impl<'a> Layers<'a> {
@@ -118,7 +124,7 @@ impl<'a> Layers<'a> {
     fn check_base(&self, document: &Result<Value, Violation>) -> Result<Findings, Error> {
         let mut findings = match document {
             Ok(document) => self.validate(document, self.prefix)?,
-            Err(violation) => Findings::one(violation.clone()),
+            Err(violation) => Findings::unreadable(violation.clone()),
         };
         for (key, stored) in self.store.range(&range(self.prefix)) {
             if stored.lease() != LeaseId::NONE {
@@ -134,7 +140,7 @@ impl<'a> Layers<'a> {
         let built = self.build(&[range(self.prefix)], Some(folder))?;
         match built.document {
             Ok(document) => self.validate(&document, folder),
-            Err(violation) => Ok(Findings::one(violation)),
+            Err(violation) => Ok(Findings::unreadable(violation)),
         }
     }
 
@@ -154,7 +160,7 @@ impl<'a> Layers<'a> {
         let added = match built.document {
             Ok(Value::Object(added)) => added,
             Ok(_) => return self.check_whole(folder),
-            Err(violation) => return Ok(Findings::one(violation)),
+            Err(violation) => return Ok(Findings::unreadable(violation)),
         };
 
         let mut removed = Map::new();
@@ -252,7 +258,7 @@ impl<'a> Layers<'a> {
         if violations.is_empty() {
             violations.push(Violation::new(b"", "the validator has named no rule"));
         }
-        Ok(Findings { violations, cut_short, _memory: memory })
+        Ok(Findings { violations, cut_short, is_unreadable: false, _memory: memory })
     }
 }
 
