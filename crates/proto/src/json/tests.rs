@@ -100,6 +100,7 @@ fn watch() -> v1::WatchResponse {
         lineage_id: 0,
         ancestors: Vec::new(),
         more_prefixes: 0,
+        schemas_digest: 0,
         header: HEADER,
         events,
         coalesced: true,
