@@ -1,6 +1,7 @@
 //! The permits of writes, keep-alives and watches. Most tests of the service go through a front end, in `lograft-api`.
 
 mod auth;
+mod backups;
 mod budget;
 mod overload;
 mod rate_limits;
@@ -669,33 +670,4 @@ async fn a_transaction_of_many_small_operations_is_charged_for_each() {
     let txn = Txn { success, ..Txn::default() };
     fixture.service.txn(&context, txn, None, Consistency::Linearizable).await.unwrap();
     assert!(fixture.admission.reserved_bytes() > 64 * 64 * size_of::<Op>());
-}
-
-#[tokio::test]
-async fn an_abandoned_backup_keeps_its_slot_until_its_thread_is_done() {
-    static STARTED: tokio::sync::Notify = tokio::sync::Notify::const_new();
-    static GATE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
-    fn encode(_: &lograft_kv::Store) -> Encoded {
-        STARTED.notify_one();
-        drop(GATE.blocking_lock());
-        Encoded { size_bytes: 0, chunks: Box::new(std::iter::empty()) }
-    }
-    let fixture = Fixture::new(LONG_MS).await;
-    fixture.script.exports(lograft_kv::Store::new());
-    let context = fixture.context("").await;
-    let options = BackupOptions { serializable: true, stamped: false, encoder: Some(encode) };
-    let gate = GATE.lock().await;
-    for running in 0..=MAX_BACKUPS {
-        tokio::select! {
-            biased;
-            result = fixture.service.backup(&context, options) => {
-                assert_eq!((running, result.unwrap_err().reason), (MAX_BACKUPS, Reason::Overloaded));
-            }
-            () = STARTED.notified() => assert!(running < MAX_BACKUPS),
-        }
-    }
-
-    drop(gate);
-    drop(fixture.service.0.backups.acquire().await.unwrap());
-    fixture.service.backup(&context, options).await.unwrap();
 }

@@ -260,7 +260,7 @@ fn a_refusal_lists_the_violations_up_to_a_limit() {
 }
 
 #[test]
-fn a_refused_schema_is_told_why() {
+fn the_refusal_of_a_schema_names_its_cause() {
     for (schema, why) in [
         (json!({"$ref": "file:///schema.json"}), "none is loaded"),
         (json!({"$ref": "#/$defs/gone"}), "/$defs/gone"),
