@@ -140,7 +140,7 @@ pub(crate) fn cases(position: &str) -> Vec<Case> {
     cases.push(case("Kv/Tree", "prefix:'k/' serializable:true", READS));
     cases.push(case("Kv/Usage", "prefix:'k/' serializable:true", READS));
     cases.push(case("Kv/Search", "prefix:'k/' text:'e' serializable:true", READS));
-    cases.push(case("History/Changes", "prefix:'k/' user:'ann' no_locks:true", READS));
+    cases.push(case("History/Changes", "prefix:'k/' user:'ann' no_locks:true schemas:true", READS));
     cases.push(case("Kv/Watch", "prefix:'other' more_prefixes:'k/'", &[READ, OTHER_KEYS]));
     cases.extend(apply_cases());
     cases.extend(import_cases());
@@ -253,7 +253,10 @@ fn apply_cases() -> Vec<Case> {
     let apply = |request, needs| case("Kv/Apply", request, needs);
     let schema = "set_schema{prefix:'ks/' json:'{}' overrides:'ko/'}";
     vec![
-        apply("changes{key:'k/key' value:'v' ttl_ms:3600000 if_mod_revision:1} message:'why'", WRITES),
+        apply(
+            "changes{key:'k/key' value:'v' type:'text' ttl_ms:3600000 if_mod_revision:1} message:'why'",
+            WRITES,
+        ),
         apply("changes{key:'k/key' delete:true} request_id:'apply' issued_revision:1", WRITES),
         apply("changes{key:'k/key' value:'v'} dry_run:true", READS),
         apply("changes{key:'other' value:'v'} compare{key:'k/key' value:'guess'}", &[READ, OTHER_KEYS]),
@@ -264,6 +267,8 @@ fn apply_cases() -> Vec<Case> {
         apply(schema, READS_AND_WRITES),
         apply("set_schema{prefix:'other/' json:'{}' overrides:'kp/'} dry_run:true", &[READ, OTHER_KEYS]),
         apply("delete_schema:'ks/'", READS_AND_WRITES).after(&[("Kv/Apply", schema)]),
+        apply("set_schemas{prefix:'ks/' json:'{}'}", READS_AND_WRITES),
+        apply("delete_schemas:'ks/'", READS_AND_WRITES).after(&[("Kv/Apply", schema)]),
         case("Kv/Schemas", "prefix:'k' start_after:'k'", ANY_USER),
     ]
 }

@@ -12,7 +12,9 @@ use clap::{Args, ValueEnum};
 use futures_util::{Stream, TryStreamExt};
 use lograft_client::{Client, Entry, Error, RawClient, v1};
 use lograft_continuous_backup::format_time;
-use lograft_document::{Kind, Number, Schema, Unreadable, read, read_indexed};
+use lograft_document::{
+    Kind, Node, Number, Schema, Unreadable, is_exact, is_typed, read, read_indexed, yaml,
+};
 use lograft_import::lifetime::{BATCH_KEYS, Lifetime, Lifetimes, Omission};
 use lograft_import::{check_folder, env, quote_key};
 use lograft_types::LeaseId;
@@ -199,6 +201,10 @@ fn nested_text(
     let document =
         if args.indexed_lists { read_indexed(prefix, keys, schemas) } else { read(prefix, keys, schemas) };
     let document = document.map_err(|Unreadable { key, why }| refusal(&key, why))?;
+    for entry in entries.iter().filter(|entry| schemas.is_empty() && may_be_misread(entry)) {
+        let key = quote_key(entry.key());
+        print_stderr(&format!("warning: {key} has a number that a reader may round or respell"));
+    }
     if args.format == ExportFormat::Yaml {
         return Ok(document.to_yaml());
     }
@@ -211,6 +217,23 @@ fn nested_text(
         Some(entry) => Err(refusal(entry.key(), "JSON has neither infinity nor NaN, unlike YAML")),
         None => Ok(document.to_json() + "\n"),
     }
+}
+
+/// Whether untyped text is written with a number that a reader may change. Within a list, quotes would become part of the
+/// value at the next import.
+fn may_be_misread(entry: &Entry) -> bool {
+    fn is_inexact(node: &Node) -> bool {
+        match node {
+            Node::Literal(text) => !is_exact(text),
+            Node::List(items) => items.iter().any(is_inexact),
+            Node::Map(members) => members.iter().any(|member| is_inexact(&member.value)),
+            Node::Null | Node::Bare | Node::Text(_) | Node::Plain(_) => false,
+        }
+    }
+    let Ok(text) = entry.text() else { return false };
+    let is_guessed = entry.value_type().is_none() && is_typed(text) && !is_exact(text);
+    is_guessed
+        && yaml::parse(text).is_ok_and(|documents| documents.iter().any(|parsed| is_inexact(&parsed.root)))
 }
 
 /// Writes lines of jsonl, except for the end of the last one, which stays in `text`. Until that follows, the last line of

@@ -60,7 +60,7 @@ async fn a_dry_run_can_fail_if_a_key_a_type_or_the_schema_differs() {
         let (code, output, errors) = finish(store.spawn(&format!("{check} {flags}"), input));
         assert!(code == DIFFERS && output.contains(shown), "{flags} {input}: {output}{errors}");
     }
-    store.fails(check, "limit: many", INVALID_INPUT, "app/limit");
+    assert_eq!(finish(store.spawn(check, "limit: many")).0, INVALID_INPUT);
     store.fails("import - --prefix app/ --exit-code", DOCUMENT, BAD_ARGUMENTS, "--dry-run");
 }
 

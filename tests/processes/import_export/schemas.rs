@@ -61,7 +61,7 @@ async fn no_command_leaves_keys_that_do_not_fit() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_import_changes_the_schema_with_the_keys_and_a_null_is_no_key() {
+async fn an_import_changes_the_schema_with_the_keys_and_a_refused_null_is_no_key() {
     let store = checked_store().await;
     fs::write(store.dir.path().join("new.json"), schema(&["limit", "pool"])).expect("a file");
     store.fails("schema set app/ new.json", "", INVALID_INPUT, "app/pool");
@@ -73,7 +73,8 @@ async fn an_import_changes_the_schema_with_the_keys_and_a_null_is_no_key() {
     assert_eq!(store.ok("schema list", ""), "app/, overrides in canary/\n");
 
     assert!(store.ok(import, "db: null").contains("1 removed"));
-    assert_eq!(store.pairs("").await, pairs(&[("app/limit", "10"), ("app/pool", "1")]));
+    assert_eq!(store.pairs("").await, pairs(&[("app/db", ""), ("app/limit", "10"), ("app/pool", "1")]));
+    store.fails(import, "pool: null", INVALID_INPUT, "missing");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

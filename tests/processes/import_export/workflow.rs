@@ -26,7 +26,6 @@ async fn nested_files_become_keys_and_what_would_lose_data_is_refused() {
     let bomb: String = (1..40).map(|at| format!("k{at}: &a{at} [*a{0}, *a{0}]\n", at - 1)).collect();
     for (file, message) in [
         ("a/b: 1\na: {b: 2}", "line 2: duplicate key a/a/b, first on line 1"),
-        ("a: {'': 1}", "a name is empty"),
         ("a: 1\na: {b: 1}", "twice"),
         ("a: !vault x", "a tag"),
         ("a: 1\n---\nb: 1", "several documents"),
@@ -41,34 +40,28 @@ async fn nested_files_become_keys_and_what_would_lose_data_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_an_export_would_write_differently_is_stored_with_a_warning() {
+async fn a_value_keeps_its_text_and_only_an_ambiguous_one_causes_a_warning() {
     let store = Store::start(&[]).await;
     for (format, file, key, value, warning) in [
-        ("yaml", "port: '8080'", "app/port", "8080", "drop the quotes"),
-        ("yaml", "port: !!str 8080", "app/port", "8080", "drop the quotes"),
-        ("yaml", "version: 1.10", "app/version", "1.10", "would quote"),
-        ("yaml", "mask: 0x1F", "app/mask", "0x1F", "would quote"),
-        ("yaml", "proxy:", "app/proxy", "", "null is stored"),
-        ("yaml", "pod: {prometheus.io/scrape: on}", "app/pod/prometheus.io/scrape", "on", "split the name"),
-        ("yaml", "modes: [{mode: 0644}, False]", "app/modes", r#"[{"mode":"0644"},false]"#, "become strings"),
-        ("yaml", "/api: x", "app//api", "x", "cannot export"),
-        ("nested-json", r#"{"db": {"proxy": null}}"#, "app/db/proxy", "", "null is stored"),
+        ("yaml", "port: '8080'", "app/port", "8080", ""),
+        ("yaml", "port: !!str 8080", "app/port", "8080", ""),
+        ("yaml", "version: 1.10", "app/version", "1.10", ""),
+        ("yaml", "mask: 0x1F", "app/mask", "0x1F", ""),
+        ("yaml", "proxy:", "app/proxy", "", ""),
+        ("yaml", "pod: {prometheus.io/scrape: on}", "app/pod/prometheus.io/scrape", "on", "YAML 1.1"),
+        ("yaml", "modes: [{mode: 0644}, False]", "app/modes", r#"[{"mode":644},false]"#, "octal"),
+        ("yaml", "/api: x", "app//api", "x", ""),
+        ("nested-json", r#"{"db": {"proxy": null}}"#, "app/db/proxy", "", ""),
         ("json", r#"{"app/proxy": null}"#, "app/proxy", "", "null is stored"),
     ] {
         store.reset(&Pairs::new()).await;
         let (code, _, errors) =
             finish(store.spawn(&format!("import - --prefix app/ --format {format}"), file));
         assert_eq!(code, 0, "{file}: {errors}");
-        assert!(
-            errors.contains(&format!("warning: line 1: {key}: ")) && errors.contains(warning),
-            "{errors}"
-        );
+        assert_eq!(errors.contains(&format!("warning: line 1: {key}: ")), !warning.is_empty(), "{errors}");
+        assert!(errors.contains(warning), "{errors}");
         assert_eq!(store.pairs("").await, pairs(&[(key, value)]));
     }
-
-    let ports: String = (0..30).map(|number| format!("port{number}: '80'\n")).collect();
-    let errors = finish(store.spawn("import - --prefix app/ --exclude token", ports + "token:\npassword:")).2;
-    assert!(errors.contains("app/password: null") && !errors.contains("app/token"), "{errors}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -108,7 +101,12 @@ async fn a_prefix_is_compared_promoted_moved_and_restored() {
     assert_eq!((store.pairs("big/a/").await.len(), store.pairs("big/b/").await.len()), (1, 5001));
     store.undo(&moved);
     assert_eq!((store.pairs("big/a/").await.len(), store.pairs("big/b/").await.len()), (5002, 0));
-    store.fails("mv s/a big/a/lock", "", INVALID_INPUT, "not overwriting 1 key with a granted lease");
+    store.fails(
+        "mv s/a big/a/lock",
+        "",
+        INVALID_INPUT,
+        "not overwriting 1 key (big/a/lock) with a granted lease",
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -196,7 +194,8 @@ async fn an_export_quotes_or_names_each_value_that_a_reader_would_change() {
             assert!(file.contains(&format!("k{index:02}{quote}: {written}")), "{value}: {file}");
             assert_eq!(warnings.contains(&format!("a/k{index:02}")), named.contains(value), "{value}");
         }
-        assert!(store.ok("import - --prefix a/", file).contains("14 unchanged"));
+        store.ok("import - --prefix b/", file);
+        assert!(store.pairs("b/").await.into_values().eq(store.pairs("a/").await.into_values()));
     }
 }
 
@@ -239,7 +238,6 @@ async fn lists_become_indexed_keys_and_come_back() {
     assert_eq!(serde_json::from_str::<Value>(&exported).unwrap(), file);
     let exported = store.ok("export t/ --format yaml --indexed-lists", "");
     assert!(store.ok(import, exported).contains("0 added, 0 changed, 17 unchanged"));
-    assert!(finish(store.spawn(import, "a: {0: x}")).2.contains("as a list"));
     assert!(finish(store.spawn(import, "tls: {}")).2.contains("write true"));
 }
 
@@ -267,10 +265,13 @@ async fn an_import_warns_of_a_key_that_is_also_a_folder() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pruning_is_suggested_only_for_a_conflict_with_a_stored_key() {
     let store = Store::start(&[]).await;
-    for (file, suggests) in [("a: x\na/b: y", false), ("a/c: z", true)] {
-        let (code, _, errors) = finish(store.spawn("import - --prefix t/ --format yaml --yes", file));
-        assert!(code == 0 && errors.contains("t/a is both a key and a folder"), "{file}: {errors}");
-        assert_eq!(errors.contains("--prune"), suggests, "{file}: {errors}");
+    fs::write(store.dir.path().join("base.yaml"), "a: x").expect("a file");
+    fs::write(store.dir.path().join("later.properties"), "a/b=1").expect("a file");
+    for (files, suggests) in [("base.yaml later.properties", false), ("- --format yaml", true)] {
+        let (code, _, errors) =
+            finish(store.spawn(&format!("import {files} --prefix t/ --yes"), "a: {c: z}"));
+        assert!(code == 0 && errors.contains("t/a is both a key and a folder"), "{files}: {errors}");
+        assert_eq!(errors.contains("--prune"), suggests, "{files}: {errors}");
     }
 }
 

@@ -115,6 +115,10 @@ impl Layers {
         for layer in 1..self.prefixes.len() {
             overlay(&self.prefixes[0], &mut merged, keys_of(layer), schemas.parsed());
         }
+        // A null that has emptied a mapping now stands for that mapping.
+        for (key, entry) in &mut merged {
+            entry.key.clone_from(key);
+        }
         merged
     }
 }
