@@ -48,7 +48,10 @@ type Fields = &'static [(&'static str, &'static [&'static str])];
 const OMITTED_IF_DEFAULT: Fields = &[
     ("KeyValue", &["lease", "type"]),
     ("DeleteRangeResponse", &["prev_kvs", "more"]),
-    ("WatchResponse", &["coalesced", "restart", "fragment", "lineage_id", "more_prefixes", "ancestors"]),
+    (
+        "WatchResponse",
+        &["coalesced", "restart", "fragment", "lineage_id", "more_prefixes", "ancestors", "schemas_digest"],
+    ),
     ("Event", &["cause"]),
     ("Change", &["cause", "message"]),
     ("SchemaChange", &["json_compacted"]),

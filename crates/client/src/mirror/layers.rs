@@ -77,7 +77,7 @@ impl Layers {
         for name in subtrees {
             let merged = self.merged(&name, schemas);
             let root = self.key(0, &name);
-            for old in shown.subtree(&root).filter(|old| !is_reset && !merged.contains_key(old.key())) {
+            for old in shown.subtree(&root).filter(|old| !merged.contains_key(old.key())) {
                 let cause = causes.get(old.key()).copied().flatten();
                 own.insert(old.key.clone(), Change::Delete { key: old.key.clone(), revision: 0, cause });
             }
