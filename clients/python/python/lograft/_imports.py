@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypeAlias, TypedDict
 from . import _native
 from ._base import Path
 from ._data import Data, decode_key, encode_schema
+from ._errors import InvalidArgumentError
 
 if TYPE_CHECKING:
     from ._native import _Report
@@ -144,7 +145,9 @@ def start_import(
         given["format"] = "nested-json"
     has_mapping = any(isinstance(source, Mapping) for source in sources)
     if has_mapping and given["format"] not in (None, "nested-json", "json", "yaml"):
-        raise TypeError(f"a mapping cannot be read as {given['format']}: let the files' names decide")
+        raise InvalidArgumentError(
+            f"a mapping cannot be read as {given['format']}: let the names of the files decide"
+        )
     return client.import_files(prefix, [_source(source) for source in sources], given, given)
 
 
