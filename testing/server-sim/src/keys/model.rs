@@ -12,6 +12,7 @@ use crate::{Map, Violation, require};
 
 /// The result of a request, independent of the API that carried it.
 #[derive(Clone, Debug, PartialEq)]
+#[expect(clippy::large_enum_variant, reason = "nearly every answer is `Done`")]
 pub(crate) enum Answer {
     /// The revision in the header, and the rest of the response.
     Done(u64, OpResult),
