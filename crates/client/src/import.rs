@@ -44,7 +44,8 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn copy(&self, source: impl AsRef<[u8]>, target: impl AsRef<[u8]>) -> CopyKeys {
-        let (source, target) = (source.as_ref().to_vec(), target.as_ref().to_vec());
+        let source = source.as_ref().to_vec();
+        let target = target.as_ref().to_vec();
         let options = CopyOptions { source, target, ..CopyOptions::default() };
         CopyKeys { raw: self.raw.clone(), options, mode: Mode::default() }
     }

@@ -135,7 +135,8 @@ impl<F: FnMut(Leaf<'_>) -> Result<(), Problem>> Flattener<F> {
     }
 
     fn node(&mut self, name: &str, line: usize, node: &Node, depth: usize) -> Result<(), Problem> {
-        let (key_bytes, slashes) = (self.key.len(), self.slashes.len());
+        let key_bytes = self.key.len();
+        let slashes = self.slashes.len();
         self.key.extend(name.as_bytes());
         self.slashes.extend(own_slashes(name));
 

@@ -90,7 +90,8 @@ impl Schema {
             let name = String::from_utf8_lossy(&path[start..end]);
             is_item |= value_type.is_none() && place.wants_list() == Some(true);
             place = place.inner(&name, is_item, folder.filter(|_| end == path.len()));
-            (start, is_item) = (end + 1, slash == Slash::List);
+            start = end + 1;
+            is_item = slash == Slash::List;
         }
         place
     }

@@ -157,7 +157,8 @@ pub(crate) fn compact(json: &str) -> String {
 }
 
 fn depth(json: &str) -> usize {
-    let (mut depth, mut deepest) = (0, 0);
+    let mut depth = 0;
+    let mut deepest = 0;
     for token in tokens(json) {
         match token {
             "[" | "{" => depth += 1,

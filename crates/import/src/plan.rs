@@ -157,8 +157,8 @@ impl Plan {
         };
         for write in self.changes.iter().flat_map(Change::writes) {
             let flags = [write.action as u8, write.expires.is_some().into()];
-            let (value_type, revision) =
-                (write.value_type.bits().to_le_bytes(), write.compared_revision.to_le_bytes());
+            let value_type = write.value_type.bits().to_le_bytes();
+            let revision = write.compared_revision.to_le_bytes();
             add(&[&flags, &write.key, &write.value, &value_type, &revision]);
         }
         for SchemaChange { schema, .. } in &self.schemas {

@@ -104,7 +104,8 @@ pub fn export(args: &ExportArgs) -> Result<(), Failure> {
 async fn write_keys(client: &Client, args: &ExportArgs, prefix: &[u8]) -> Result<(), Failure> {
     // The schemas are listed while the keys are read.
     let schemas = args.format.is_nested().then(|| {
-        let (client, prefix) = (client.clone(), prefix.to_vec());
+        let client = client.clone();
+        let prefix = prefix.to_vec();
         tokio::spawn(async move { client.schemas_for_reading(prefix).await })
     });
     let escaping = if args.format == ExportFormat::Env { Format::Simple } else { Format::Json };

@@ -205,7 +205,8 @@ fn own_keywords(schema: &Value) -> Part {
     let choices =
         schema.get("const").map(|only| vec![only.clone()]).or_else(|| schema["enum"].as_array().cloned());
     let listed = schema["type"].as_array().map_or(std::slice::from_ref(&schema["type"]), Vec::as_slice);
-    let (mut stated, mut implied) = (0, 0);
+    let mut stated = 0;
+    let mut implied = 0;
     for (types, name, keywords) in TYPES {
         if listed.iter().any(|listed| listed == name) {
             stated |= types;

@@ -110,7 +110,8 @@ fn the_other_keys_and_the_name_select_the_part_that_applies() {
 #[test]
 fn indexes_form_a_list_where_the_schema_has_one() {
     let keys = plain("key/0=1;key/1=2");
-    let (text, number) = (json!({"type": "string"}), json!({"type": "integer"}));
+    let text = json!({"type": "string"});
+    let number = json!({"type": "integer"});
     for (part, expected) in [
         (json!({"type": "array", "items": text}), json!(["1", "2"])),
         (json!({"prefixItems": [number], "items": text}), json!([1, "2"])),

@@ -156,7 +156,8 @@ impl Quota {
                 growth.within(writable, store, work)
             };
         let (added_schemas, removed_schemas) = growth.schemas_within(writable);
-        let (added, removed) = (added + added_schemas, removed + removed_schemas);
+        let added = added + added_schemas;
+        let removed = removed + removed_schemas;
         *work += growth.schemas.len();
         if added.keys <= removed.keys && added.bytes <= removed.bytes {
             return None;
