@@ -26,9 +26,6 @@ use crate::lifetime::Task;
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(1);
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// This many failures in a row unlist an instance, as in Kubernetes.
-const MAX_FAILURES: u32 = 3;
-
 /// As in Kubernetes.
 const MAX_REDIRECTS: u32 = 10;
 
@@ -58,6 +55,9 @@ impl fmt::Debug for Check {
 }
 
 impl Check {
+    /// This many failures in a row unlist an instance, as in Kubernetes.
+    pub const MAX_FAILURES: u32 = 3;
+
     /// Creates a check from its description:
     ///
     /// - `http://…` or `https://…` passes if a GET succeeds. It follows up to ten redirects to the same host, and fails
@@ -112,27 +112,34 @@ impl Check {
         self
     }
 
+    /// Runs the check once.
+    ///
+    /// # Errors
+    /// Returns why it has failed.
+    pub async fn probe(&self) -> Result<(), String> {
+        let begun = Instant::now();
+        // A task of its own turns a panic into a failure.
+        let probe = Arc::clone(&self.probe);
+        let limit = self.timeout;
+        let mut task = Task(tokio::spawn(async move { probe(limit).await }));
+        match timeout(limit, &mut task.0).await {
+            Ok(Ok(Ok(()))) => Ok(()),
+            Ok(Err(_)) => Err("the check has panicked".to_owned()),
+            // A probe may have its own timer for the same limit. The reason must not depend on which fires first.
+            Ok(Ok(Err(why))) if begun.elapsed() < limit => Err(why),
+            Ok(Ok(Err(_))) | Err(_) => Err(format!("no result within {}", format_rounded(limit))),
+        }
+    }
+
     /// Runs the check forever, and publishes each change of the result that counts.
     pub(crate) async fn run(self, health: watch::Sender<Health>) {
         // An instance that starts is usually not ready at once, so its first failures are no news either.
         let mut failures = 0_u32;
         loop {
             let begun = Instant::now();
-            // A task of its own turns a panic into a failure.
-            let probe = Arc::clone(&self.probe);
-            let limit = self.timeout;
-            let mut task = Task(tokio::spawn(async move { probe(limit).await }));
-            let result = match timeout(limit, &mut task.0).await {
-                Ok(Ok(Ok(()))) => Ok(()),
-                Ok(Err(_)) => Err("the check has panicked".to_owned()),
-                // A probe may have its own timer for the same limit. The reason must not depend on which fires first.
-                Ok(Ok(Err(why))) if begun.elapsed() < limit => Err(why),
-                Ok(Ok(Err(_))) | Err(_) => Err(format!("no result within {}", format_rounded(limit))),
-            };
-            drop(task);
-
+            let result = self.probe().await;
             failures = if result.is_ok() { 0 } else { failures.saturating_add(1) };
-            if failures == MAX_FAILURES || result.is_ok() && health.borrow().is_err() {
+            if failures == Self::MAX_FAILURES || result.is_ok() && health.borrow().is_err() {
                 health.send_modify(|health| *health = result);
             }
             sleep_until(begun + self.interval).await;

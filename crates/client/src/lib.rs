@@ -38,7 +38,7 @@ pub use lograft_net::tls::TlsFiles;
 pub use lograft_net::{HttpUrl, tls};
 pub use lograft_proto::{CLUSTER_ID, FOUND_MOD_REVISION, OUTCOME, v1};
 pub use lograft_types::{Reason, ValueType, token};
-pub use mirror::{Mirror, MirrorRequest, ParseRequest, Snapshot};
+pub use mirror::{Approval, Mirror, MirrorRequest, ParseRequest, Snapshot};
 pub use raw::{Answers, CHUNK_WITHIN, Chunks, Options, RawClient, RawWatch, TokenSource, Undo};
 pub use read::{Get, List};
 pub use registration::{Register, Registration};

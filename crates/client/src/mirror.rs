@@ -1,10 +1,12 @@
 //! A local copy of the keys with a prefix. `follower` keeps it up to date, `file` and `format` keep it across restarts, and
 //! `parser` keeps invalid states out of it.
 
+mod approval;
 mod file;
 mod follower;
 mod format;
 mod layers;
+mod once;
 mod origin;
 mod parser;
 mod pending;
@@ -26,6 +28,7 @@ use crate::entry::owned;
 use crate::lifetime::Task;
 use crate::retry::{Pauses, Retry, wall_clock};
 use crate::{Client, Error, RawClient, Stale, v1};
+pub use approval::Approval;
 use file::MirrorFile;
 use follower::{FAILOVER_TIME, Follower, holding_back};
 use layers::Layers;
@@ -47,7 +50,13 @@ impl Client {
     /// # }
     /// ```
     pub fn mirror(&self, prefix: impl AsRef<[u8]>) -> MirrorRequest {
-        MirrorRequest { raw: self.raw.clone(), prefix: owned(prefix), overrides: Vec::new(), file: None }
+        MirrorRequest {
+            raw: self.raw.clone(),
+            prefix: owned(prefix),
+            overrides: Vec::new(),
+            keeps_stored: false,
+            file: None,
+        }
     }
 }
 
@@ -58,6 +67,7 @@ pub struct MirrorRequest {
     raw: RawClient,
     prefix: Bytes,
     overrides: Vec<String>,
+    keeps_stored: bool,
     file: Option<PathBuf>,
 }
 
@@ -69,6 +79,13 @@ impl MirrorRequest {
     /// revision.
     pub fn overrides(mut self, prefixes: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.overrides.extend(prefixes.into_iter().map(Into::into));
+        self
+    }
+
+    /// Makes each state keep its [stored keys](Snapshot::stored). A change of a key that an override hides then counts as
+    /// a [change](Mirror::changed) too.
+    pub const fn keep_stored(mut self) -> Self {
+        self.keeps_stored = true;
         self
     }
 
@@ -93,8 +110,8 @@ impl MirrorRequest {
 
     /// Opens a mirror that does not write its file yet.
     async fn start(self) -> Result<(Mirror, Option<MirrorFile>), Error> {
-        let Self { raw, prefix, overrides, file } = self;
-        let layers = Layers::new(&prefix, &overrides)?;
+        let Self { raw, prefix, overrides, keeps_stored, file } = self;
+        let layers = Layers::new(&prefix, &overrides, keeps_stored)?;
         let mut file = file.map(|path| MirrorFile::new(&raw, path, prefix.clone(), &overrides));
         let request = v1::WatchRequest {
             prefix_bytes: prefix.clone(),

@@ -23,6 +23,7 @@ const WRITE_PAUSE: Duration = Duration::from_millis(100);
 /// The pause after a large file keeps the average rate below this.
 const BYTES_PER_SECOND: u32 = 2 << 20;
 
+#[derive(Debug)]
 pub(super) struct MirrorFile {
     path: PathBuf,
     prefix: Bytes,
@@ -66,6 +67,16 @@ impl MirrorFile {
         let scope = self.scope.clone();
         let read = spawn_blocking(move || read(&path, prefix, &scope)).await.ok()?;
         read.inspect_err(|error| self.retry.warn(&format!("ignored: {error}"))).ok()
+    }
+
+    /// Returns the keys in the file, unless they come from another cluster than `latest`.
+    pub(super) async fn read_beside(&self, latest: &Snapshot) -> Option<Snapshot> {
+        let (saved, _) = self.read().await?;
+        if saved.origin.is_foreign_to(&latest.origin, !latest.is_empty()) {
+            self.retry.warn("ignored: it has the keys of another cluster");
+            return None;
+        }
+        Some(saved)
     }
 
     /// Keeps the file equal to the mirror, until that ends.

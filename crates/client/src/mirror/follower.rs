@@ -258,15 +258,20 @@ impl Follower {
         }
 
         let (is_reset, mut changes) = take(&mut self.pending).into_changes();
+        let has_changes = !changes.is_empty();
+        let mut stored = None;
         if let Some(layers) = &mut self.layers {
             changes = layers.apply(is_reset, changes, &shown, &self.schemas);
+            stored = layers.kept();
         }
+        let is_changed = is_reset || !changes.is_empty() || has_changes && stored.is_some();
         self.state.send_modify(|State { snapshot, version, .. }| {
-            if is_reset || !changes.is_empty() || snapshot.schemas != self.schemas {
+            if is_changed || snapshot.schemas != self.schemas {
                 *version += 1;
             }
             snapshot.origin = Arc::clone(&self.origin);
             snapshot.schemas = Arc::clone(&self.schemas);
+            snapshot.stored = stored;
             snapshot.revision = revision;
             snapshot.apply(is_reset, changes);
         });

@@ -51,6 +51,7 @@ pub(super) fn decode(bytes: &[u8], prefix: Bytes, scope: &[u8]) -> io::Result<Sn
         schemas: Schemas::new(SavedSchemas::decode(message)?.listed).into(),
         revision: revision_of(list.header),
         entries,
+        stored: None,
     })
 }
 

@@ -16,11 +16,17 @@ pub(super) struct Layers {
     /// The mirror's own prefix first. Later ones win.
     prefixes: Vec<Bytes>,
     pub(super) stored: Snapshot,
+    /// Whether the mirror's states keep `stored`.
+    keeps_stored: bool,
 }
 
 impl Layers {
-    /// Returns `None` without overrides.
-    pub(super) fn new(prefix: &Bytes, overrides: &[String]) -> Result<Option<Self>, Error> {
+    /// Returns `None` if a mirror needs no layers.
+    pub(super) fn new(
+        prefix: &Bytes,
+        overrides: &[String],
+        keeps_stored: bool,
+    ) -> Result<Option<Self>, Error> {
         let prefixes: Vec<_> =
             [prefix.clone()].into_iter().chain(overrides.iter().cloned().map(Bytes::from)).collect();
         for (at, one) in prefixes.iter().enumerate().filter(|_| !overrides.is_empty()) {
@@ -38,7 +44,13 @@ impl Layers {
                 return Err(Error::Invalid(why.into()));
             }
         }
-        Ok((!overrides.is_empty()).then(|| Self { prefixes, stored: Snapshot::default() }))
+        let is_needed = keeps_stored || !overrides.is_empty();
+        Ok(is_needed.then(|| Self { prefixes, stored: Snapshot::default(), keeps_stored }))
+    }
+
+    /// Returns what a state keeps of the stored keys.
+    pub(super) fn kept(&self) -> Option<Arc<Snapshot>> {
+        self.keeps_stored.then(|| Arc::new(self.stored.clone()))
     }
 
     /// Applies changes of the stored keys. Returns those of the mirror's keys, which all have its own prefix, and are

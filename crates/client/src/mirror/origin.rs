@@ -28,11 +28,15 @@ impl Origin {
         }
     }
 
+    pub(super) const fn is_unknown(&self) -> bool {
+        self.clusters.is_empty()
+    }
+
     /// Whether keys of this origin are foreign to the cluster that a mirror has `reached`. If the origin is unknown, they
     /// are only if that cluster has no keys.
     pub(super) fn is_foreign_to(&self, reached: &Self, has_keys: bool) -> bool {
         let Some((own, ancestors)) = reached.clusters.split_first() else { return false };
-        if self.clusters.is_empty() {
+        if self.is_unknown() {
             return !has_keys;
         }
         // A lineage that was not recorded matches any. A running cluster lacks one only while it is new.

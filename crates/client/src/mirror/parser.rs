@@ -81,11 +81,7 @@ impl<T: Send + Sync + 'static> ParseRequest<T> {
             Err(why) => {
                 let error = rejection(&latest, &why, None);
                 let Some(file) = &file else { return Err(error) };
-                let Some((saved, _)) = file.read().await else { return Err(error) };
-                if saved.origin.is_foreign_to(&latest.origin, !latest.is_empty()) {
-                    log.warn("ignoring its file, which has the keys of another cluster");
-                    return Err(error);
-                }
+                let Some(saved) = file.read_beside(&latest).await else { return Err(error) };
                 let Ok(value) = parse(saved.clone()).await else { return Err(error) };
 
                 let error = rejection(&latest, &why, Some(&saved));
@@ -176,7 +172,7 @@ async fn follow<T>(
 }
 
 /// Keeps a slow parser from hiding an outage or a denial. Returns once `source` is closed.
-async fn forward_status<T>(mut source: watch::Receiver<State>, target: &watch::Sender<State<T>>) {
+pub(super) async fn forward_status<T>(mut source: watch::Receiver<State>, target: &watch::Sender<State<T>>) {
     while source.changed().await.is_ok() {
         target.send_modify(|state| copy_status(&source.borrow(), state));
     }

@@ -199,7 +199,7 @@ mod tests {
             kv: Some(v1::KeyValue { key: key.to_owned(), ..kv(7, 10) }),
             ..Default::default()
         };
-        let layers = Layers::new(&Bytes::from("app/"), &["canary/".to_owned()]).unwrap().unwrap();
+        let layers = Layers::new(&Bytes::from("app/"), &["canary/".to_owned()], false).unwrap().unwrap();
         let mut shown = Snapshot::default();
         shown.apply(true, received(true, vec![set("app/k")]).into_changes().1);
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use immutable_chunkmap::map::Map;
-use lograft_document::{Document, Kind, NullRule, Typed, Unreadable, ValueType, read, read_indexed};
+use lograft_document::{Document, Kind, NullRule, Schema, Typed, Unreadable, ValueType, read, read_indexed};
 use lograft_types::mismatch::Mismatch;
 use serde::de::DeserializeOwned;
 
@@ -24,6 +24,7 @@ pub struct Snapshot {
     pub(super) schemas: Arc<Schemas>,
     pub(super) revision: u64,
     pub(super) entries: Map<Bytes, Entry, CHUNK_KEYS>,
+    pub(super) stored: Option<Arc<Snapshot>>,
 }
 
 impl Snapshot {
@@ -58,6 +59,17 @@ impl Snapshot {
         // `0` is the byte after the slash.
         let [start, end] = [b"/", b"0"].map(|last| Bytes::from([key, last].concat()));
         self.get(key).into_iter().chain(self.entries.range(start..end).map(|(_, entry)| entry))
+    }
+
+    /// Returns the entries of the prefix and its overrides as they are stored, if the request has
+    /// [kept](crate::MirrorRequest::keep_stored) them. A state from a mirror's file does not have them.
+    pub fn stored(&self) -> Option<impl Iterator<Item = &Entry>> {
+        self.stored.as_deref().map(Self::iter)
+    }
+
+    /// The schemas by which the keys are read, in the form that [`nested::read`](crate::nested::read) takes.
+    pub fn schemas(&self) -> &[Arc<Schema>] {
+        self.schemas.parsed()
     }
 
     /// The number of keys.
