@@ -110,6 +110,8 @@ fn run_configuration(subcommand: ConfigurationCommand) -> Result<(), Failure> {
     match subcommand {
         ConfigurationCommand::Export(args) => configuration::export::export(&args),
         ConfigurationCommand::Import(args) => configuration::import::import(&args),
+        ConfigurationCommand::Exec(args) => run_supervisor(configuration::exec::exec(&args)),
+        ConfigurationCommand::Rollout(subcommand) => configuration::rollout::run_subcommand(&subcommand),
         ConfigurationCommand::Schema(subcommand) => configuration::schema::run_subcommand(&subcommand),
         ConfigurationCommand::Cp(args) => run_to_completion(copy(&args, Operation::Copy)),
         ConfigurationCommand::Mv(args) => run_to_completion(copy(&args, Operation::Move)),

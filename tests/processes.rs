@@ -20,6 +20,7 @@ mod disk_full;
 mod encodings;
 mod etcd;
 mod etcd_ports;
+mod exec;
 mod fd_limit;
 mod frozen;
 mod hand_over;

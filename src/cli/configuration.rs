@@ -1,7 +1,10 @@
 //! The subcommands that manage many keys at once, and their history.
 
+pub mod exec;
 pub mod export;
+pub mod formats;
 pub mod history;
 pub mod import;
+pub mod rollout;
 pub mod schema;
 pub mod undo;

@@ -55,6 +55,8 @@ pub fn arguments(bytes: &[u8]) -> &'static str {
         CliCommand::Keys(KeyCommand::Txn(args)) => client(&args.client),
         CliCommand::Configuration(ConfigurationCommand::Export(args)) => client(&args.client),
         CliCommand::Configuration(ConfigurationCommand::Import(args)) => client(&args.client),
+        CliCommand::Configuration(ConfigurationCommand::Exec(args)) => client(&args.client),
+        CliCommand::Configuration(ConfigurationCommand::Rollout(subcommand)) => client(subcommand.client()),
         CliCommand::Observe(ObserveCommand::Du(args)) => client(&args.client),
         CliCommand::Configuration(ConfigurationCommand::Cp(args)) => client(&args.client),
         CliCommand::Configuration(ConfigurationCommand::Mv(args)) => client(&args.client),

@@ -11,10 +11,12 @@ use super::{
     VerifyArgs,
 };
 use crate::cli::args::{ClientArgs, HealthArgs, MoveLeaderArgs, StatusArgs};
+use crate::cli::configuration::exec::ExecArgs;
 use crate::cli::configuration::export::ExportArgs;
 use crate::cli::configuration::history::{CompactArgs, DiffArgs, HistoryArgs};
 use crate::cli::configuration::import::ImportArgs;
 use crate::cli::configuration::import::copy::CopyArgs;
+use crate::cli::configuration::rollout::RolloutCommand;
 use crate::cli::configuration::schema::{SCHEMA_NOTES, SchemaCommand};
 use crate::cli::configuration::undo::UndoArgs;
 use crate::cli::coordinate::lease::{LEASE_NOTES, LeaseCommand};
@@ -161,10 +163,15 @@ pub enum KeyCommand {
 /// Subcommands that manage configuration and its history.
 #[derive(Debug, Subcommand)]
 pub enum ConfigurationCommand {
-    /// Write keys and values to stdout as JSON lines, JSON, YAML or an env file
+    /// Write keys and values to stdout as JSON lines, JSON, YAML, TOML, properties or an env file
     Export(ExportArgs),
     /// Load keys from an export, a configuration file, Consul, etcd or a backup
     Import(ImportArgs),
+    /// Run a program on the settings of a prefix, as variables or in a file
+    Exec(ExecArgs),
+    /// Show or retry the rollout of a change to the instances of `exec --rollout`
+    #[command(subcommand)]
+    Rollout(RolloutCommand),
     /// Set, print, list or delete the JSON Schemas that the keys of prefixes must fit
     #[command(subcommand, after_help = SCHEMA_NOTES)]
     Schema(SchemaCommand),

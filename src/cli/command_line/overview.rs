@@ -19,7 +19,8 @@ Read and write:
   ttl                        Show or renew the time that a key has left
 
 Manage configuration:
-  import, export             Load or save keys as YAML, JSON or an env file
+  import, export             Load or save keys as YAML, JSON, TOML, properties or an env file
+  exec, rollout              Run a program on its settings; follow a change across its instances
   schema                     Refuse the values that do not fit a JSON Schema
   diff                       Compare two prefixes, or two revisions
   cp, mv                     Copy or move a key or a prefix

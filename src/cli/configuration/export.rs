@@ -2,25 +2,22 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::io::{IsTerminal, Write};
+use std::io::IsTerminal;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
-use clap::{Args, ValueEnum};
+use clap::Args;
 use futures_util::{Stream, TryStreamExt};
 use lograft_client::{Client, Entry, Error, RawClient, v1};
-use lograft_continuous_backup::format_time;
-use lograft_document::{
-    Kind, Node, Number, Schema, Unreadable, is_exact, is_typed, read, read_indexed, yaml,
-};
+use lograft_document::Schema;
 use lograft_import::lifetime::{BATCH_KEYS, Lifetime, Lifetimes, Omission};
-use lograft_import::{check_folder, env, quote_key};
+use lograft_import::quote_key;
 use lograft_types::LeaseId;
 use lograft_types::lock_key::lock_name;
-use serde_json::Value;
 
+use super::formats::jsonl::{self, LINE_END};
+use super::formats::variables::{Naming, parse_prefix};
+use super::formats::{FileFormat, Layout, Refusal};
 use super::history::Past;
 use crate::cli::args::{ClientArgs, Format};
 use crate::cli::exit::{Code, Failure, print_stderr};
@@ -31,9 +28,6 @@ use crate::cli::terminal::output;
 /// How much jsonl output is collected before it is written.
 const FLUSH_BYTES: usize = 64 << 10;
 
-/// How each line of jsonl ends.
-const LINE_END: &str = "}\n";
-
 /// The size of the values at which a batch of keys ends early. The TTLs of a batch are looked up together.
 const BATCH_BYTES: usize = 4 << 20;
 
@@ -41,7 +35,7 @@ const BATCH_BYTES: usize = 4 << 20;
 #[command(after_help = "\
 Examples:
   lograft export --prefix app/ > app.jsonl             every byte; `lograft import` reads it back
-  lograft export --prefix app/ --format env > app.env  app/PORT becomes PORT=8080
+  lograft export --prefix app/ --format env > app.env  app/db/port becomes DB_PORT=5432
   lograft export --prefix app/ --format yaml           app/db/port becomes db: {port: 5432}
   lograft export --prefix app/ --revision 812          the keys as they were at revision 812
 
@@ -56,8 +50,13 @@ pub struct ExportArgs {
     #[arg(long)]
     pub prefix: Option<Option<OsString>>,
     /// File format
-    #[arg(long, value_enum, default_value_t = ExportFormat::Jsonl)]
-    pub format: ExportFormat,
+    #[arg(long, value_enum, default_value_t = FileFormat::Jsonl)]
+    pub format: FileFormat,
+    /// Lay the keys of this prefix over the others, as `exec` does; may be repeated, and later ones win
+    #[arg(long, value_name = "PREFIX", conflicts_with = "skip_ttl")]
+    pub overrides: Vec<String>,
+    #[command(flatten)]
+    naming: NamingArgs,
     /// In a nested format, also write untyped keys NAME/0, NAME/1 and so on as a list
     #[arg(long)]
     pub indexed_lists: bool,
@@ -70,35 +69,68 @@ pub struct ExportArgs {
     pub client: ClientArgs,
 }
 
-/// The values of `--format`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum ExportFormat {
-    /// One {"key":…,"value":…} per line; key64 and value64 hold the base64 of bytes that are not UTF-8
-    Jsonl,
-    /// One object that maps each key to a string; UTF-8 only
-    Json,
-    /// The keys without the prefix, nested at their slashes; UTF-8 only
-    Yaml,
-    /// The same in JSON
-    NestedJson,
-    /// NAME=value lines for dotenv or a shell, where NAME is the key without the prefix; UTF-8 only
-    Env,
+#[derive(Debug, Args)]
+struct NamingArgs {
+    /// In env, begin the name of each variable with this, such as APP_
+    #[arg(long, value_name = "TEXT", value_parser = parse_prefix)]
+    env_prefix: Option<String>,
+    /// In env, write all names in upper case, as `exec` does, even those that are valid as they are
+    #[arg(long)]
+    upper_case: bool,
 }
 
-impl ExportFormat {
-    const fn is_nested(self) -> bool {
-        matches!(self, Self::Yaml | Self::NestedJson)
+impl NamingArgs {
+    const fn is_given(&self) -> bool {
+        self.env_prefix.is_some() || self.upper_case
     }
 }
 
 /// Writes the keys to stdout.
 pub fn export(args: &ExportArgs) -> Result<(), Failure> {
     let (Target::Key(prefix) | Target::Prefix(prefix)) = Target::parse(&args.argument, &args.prefix)?;
-    if args.indexed_lists && !args.format.is_nested() {
-        return Err(Failure::new(Code::BadArguments, "--indexed-lists needs --format yaml or nested-json"));
+    let prefix = prefix.as_bytes();
+    if args.naming.is_given() && args.format != FileFormat::Env {
+        return Err(Failure::new(Code::BadArguments, "--env-prefix and --upper-case need --format env"));
     }
+    args.layout().check(prefix)?;
+
     let client = client(&args.client)?;
-    run(write_keys(&client, args, prefix.as_bytes()), "interrupted: the export is incomplete")
+    let written = async {
+        if args.overrides.is_empty() {
+            write_keys(&client, args, prefix).await
+        } else {
+            write_overridden(&client, args, prefix).await
+        }
+    };
+    run(written, "interrupted: the export is incomplete")
+}
+
+impl ExportArgs {
+    fn layout(&self) -> Layout {
+        let prefix = self.naming.env_prefix.clone().unwrap_or_default();
+        let naming = Naming { prefix, keeps_case: !self.naming.upper_case };
+        Layout { format: self.format, indexes_lists: self.indexed_lists, naming }
+    }
+
+    async fn revision(&self, client: &Client, prefix: &[u8]) -> Result<u64, Failure> {
+        let selected = v1::DiffRequest { prefix_bytes: prefix.to_vec().into(), ..Default::default() };
+        self.past.revision(client.raw(), selected).await
+    }
+}
+
+/// Writes the keys as an instance with these overrides sees them. Overrides usually have a TTL, so that is only reported.
+async fn write_overridden(client: &Client, args: &ExportArgs, prefix: &[u8]) -> Result<(), Failure> {
+    let revision = args.revision(client, prefix).await?;
+    let snapshot = client.mirror(prefix).overrides(&args.overrides).read_at(revision, revision).await?;
+    let entries: Vec<_> = snapshot.iter().collect();
+    print_whole(args, prefix, &entries, snapshot.schemas())?;
+    for entry in entries.iter().filter(|entry| entry.lease().is_some()) {
+        print_stderr(&format!(
+            "warning: {} has a TTL or a lease, which the export lacks",
+            quote_key(entry.key())
+        ));
+    }
+    Ok(())
 }
 
 async fn write_keys(client: &Client, args: &ExportArgs, prefix: &[u8]) -> Result<(), Failure> {
@@ -108,21 +140,7 @@ async fn write_keys(client: &Client, args: &ExportArgs, prefix: &[u8]) -> Result
         let prefix = prefix.to_vec();
         tokio::spawn(async move { client.schemas_for_reading(prefix).await })
     });
-    let escaping = if args.format == ExportFormat::Env { Format::Simple } else { Format::Json };
-    let mut text = match args.format {
-        ExportFormat::Jsonl => String::new(),
-        ExportFormat::Yaml | ExportFormat::NestedJson => {
-            check_folder(prefix).map_err(Failure::invalid)?;
-            String::new()
-        }
-        ExportFormat::Json => "{".to_owned(),
-        ExportFormat::Env => env::header(prefix).map_err(|why| refusal(prefix, why))?,
-    };
-    let mut keys = 0;
-    let mut granted = 0;
-    let mut nested = Vec::new();
-    let selected = v1::DiffRequest { prefix_bytes: prefix.to_vec().into(), ..Default::default() };
-    let revision = args.past.revision(client.raw(), selected).await?;
+    let revision = args.revision(client, prefix).await?;
     let mut source = Source {
         client,
         prefix,
@@ -133,13 +151,17 @@ async fn write_keys(client: &Client, args: &ExportArgs, prefix: &[u8]) -> Result
         skips_ttls: args.skip_ttl,
         has_begun: false,
     };
+    let mut jsonl = String::new();
+    // The other formats may still refuse a later key, and must then have written nothing.
+    let mut collected = Vec::new();
+    let mut has_granted = false;
     while let Some(batch) = source.next_batch().await.map_err(|failure| source.explain(failure))? {
         for (entry, fate) in batch {
             let deadline_ms = match fate {
                 Fate::Permanent => None,
                 Fate::Until { deadline_ms } => Some(deadline_ms),
                 Fate::Omitted(omission) => {
-                    granted += usize::from(omission == Omission::Granted);
+                    has_granted |= omission == Omission::Granted;
                     print_stderr(&omission.notice(entry.key()));
                     continue;
                 }
@@ -148,93 +170,59 @@ async fn write_keys(client: &Client, args: &ExportArgs, prefix: &[u8]) -> Result
                     continue;
                 }
             };
-            let record = match args.format {
-                ExportFormat::Jsonl => Ok(jsonl_line(&entry, deadline_ms)),
-                _ if deadline_ms.is_some() => Err("it has a TTL, and --skip-ttl leaves such keys out"),
-                ExportFormat::Json => json_member(&entry, keys == 0),
-                ExportFormat::Yaml | ExportFormat::NestedJson => {
-                    nested.push(entry);
-                    keys += 1;
-                    continue;
-                }
-                ExportFormat::Env => env::line(&entry.key()[prefix.len()..], entry.value()),
-            };
-            text += &record.map_err(|why| refusal(entry.key(), why))?;
-            keys += 1;
+            if args.format == FileFormat::Jsonl {
+                jsonl += &jsonl::line(&entry, deadline_ms);
+            } else if deadline_ms.is_some() {
+                return Err(refusal(Refusal::new(
+                    &entry,
+                    "it has a TTL, and --skip-ttl leaves such keys out",
+                )));
+            } else {
+                collected.push(entry);
+            }
         }
-        // The other formats may still refuse a later key, and must then have written nothing.
-        if args.format == ExportFormat::Jsonl && text.len() >= FLUSH_BYTES {
-            print_unfinished(&mut text)?;
+        if jsonl.len() >= FLUSH_BYTES {
+            print_unfinished(&mut jsonl)?;
             if output::is_closed() {
                 return Ok(());
             }
         }
     }
-    if granted > 0 && keys == 0 {
+
+    if !jsonl.is_empty() {
+        print_unfinished(&mut jsonl)?;
+        return output::print_stored(Format::Json, jsonl.as_bytes());
+    }
+    if has_granted && collected.is_empty() {
         return Err(Failure::invalid(
             "nothing was exported: to read the keys of granted leases, use `lograft get --prefix`",
         ));
     }
-    if let Some(listing) = schemas {
-        let schemas = listing.await.expect("listing the schemas should not panic")?;
-        text = nested_text(args, prefix, &nested, &schemas)?;
+    let schemas = match schemas {
+        Some(listing) => listing.await.expect("listing the schemas should not panic")?,
+        None => Vec::new(),
+    };
+    print_whole(args, prefix, &collected.iter().collect::<Vec<_>>(), &schemas)
+}
+
+fn print_whole(
+    args: &ExportArgs,
+    prefix: &[u8],
+    entries: &[&Entry],
+    schemas: &[Arc<Schema>],
+) -> Result<(), Failure> {
+    let layout = args.layout();
+    let text = layout.render(prefix, entries, schemas).map_err(refusal)?;
+    for warning in layout.warnings(prefix, entries, schemas) {
+        print_stderr(&format!("warning: {warning}"));
     }
-    match args.format {
-        ExportFormat::Json => text += "\n}\n",
-        ExportFormat::Jsonl => print_unfinished(&mut text)?,
-        ExportFormat::Yaml | ExportFormat::NestedJson | ExportFormat::Env => {}
-    }
+    let escaping = if args.format == FileFormat::Env { Format::Simple } else { Format::Json };
     output::print_stored(escaping, text.as_bytes())?;
-    if keys == 0 {
+    if entries.is_empty() {
         crate::cli::terminal::hint::wildcard(prefix);
         print_stderr("warning: no keys were found, so the export is empty");
     }
     Ok(())
-}
-
-fn nested_text(
-    args: &ExportArgs,
-    prefix: &[u8],
-    entries: &[Entry],
-    schemas: &[Arc<Schema>],
-) -> Result<String, Failure> {
-    let keys = entries.iter().map(|entry| (entry.key(), entry.value(), entry.value_type()));
-    let document =
-        if args.indexed_lists { read_indexed(prefix, keys, schemas) } else { read(prefix, keys, schemas) };
-    let document = document.map_err(|Unreadable { key, why }| refusal(&key, why))?;
-    for entry in entries.iter().filter(|entry| schemas.is_empty() && may_be_misread(entry)) {
-        let key = quote_key(entry.key());
-        print_stderr(&format!("warning: {key} has a number that a reader may round or respell"));
-    }
-    if args.format == ExportFormat::Yaml {
-        return Ok(document.to_yaml());
-    }
-
-    let is_not_finite = |entry: &&Entry| {
-        entry.value_type().kind() == Some(Kind::Number)
-            && matches!(entry.text().map(Number::parse), Ok(Some(Number::NotFinite(_))))
-    };
-    match entries.iter().find(is_not_finite) {
-        Some(entry) => Err(refusal(entry.key(), "JSON has neither infinity nor NaN, unlike YAML")),
-        None => Ok(document.to_json() + "\n"),
-    }
-}
-
-/// Whether untyped text is written with a number that a reader may change. Within a list, quotes would become part of the
-/// value at the next import.
-fn may_be_misread(entry: &Entry) -> bool {
-    fn is_inexact(node: &Node) -> bool {
-        match node {
-            Node::Literal(text) => !is_exact(text),
-            Node::List(items) => items.iter().any(is_inexact),
-            Node::Map(members) => members.iter().any(|member| is_inexact(&member.value)),
-            Node::Null | Node::Bare | Node::Text(_) | Node::Plain(_) => false,
-        }
-    }
-    let Ok(text) = entry.text() else { return false };
-    let is_guessed = entry.value_type().is_none() && is_typed(text) && !is_exact(text);
-    is_guessed
-        && yaml::parse(text).is_ok_and(|documents| documents.iter().any(|parsed| is_inexact(&parsed.root)))
 }
 
 /// Writes lines of jsonl, except for the end of the last one, which stays in `text`. Until that follows, the last line of
@@ -386,49 +374,8 @@ impl<S: Stream<Item = Result<Entry, Error>> + Unpin> Source<'_, S> {
     }
 }
 
-/// The value of a key with a deadline is nested, so that the importer of 0.6 refuses the line. It ignores unknown fields,
-/// and would make the key permanent.
-fn jsonl_line(entry: &Entry, deadline_ms: Option<u64>) -> String {
-    let mut line = Vec::with_capacity(entry.key().len() + entry.value().len() + 32);
-    line.push(b'{');
-    append_field(&mut line, "key", entry.key());
-    line.push(b',');
-    if let Some(at) = deadline_ms.map(format_time) {
-        line.extend(format!("\"expiring\":{{\"at\":\"{at}\",").as_bytes());
-    }
-    append_field(&mut line, "value", entry.value());
-    if deadline_ms.is_some() {
-        line.push(b'}');
-    }
-    if !entry.value_type().is_none() {
-        write!(line, ",\"type\":\"{}\"", entry.value_type()).expect("writing to a Vec cannot fail");
-    }
-    line.extend(LINE_END.as_bytes());
-    String::from_utf8(line).expect("JSON should be UTF-8")
-}
-
-/// Appends a member of a JSON object. Bytes that are not UTF-8 become base64, and their name ends in 64.
-fn append_field(line: &mut Vec<u8>, name: &str, bytes: &[u8]) {
-    line.push(b'"');
-    line.extend(name.as_bytes());
-    if let Ok(text) = str::from_utf8(bytes) {
-        line.extend(b"\":");
-        serde_json::to_writer(line, text).expect("a string should serialize");
-    } else {
-        line.extend(format!("64\":\"{}\"", STANDARD.encode(bytes)).as_bytes());
-    }
-}
-
-/// Each member has its own line, so that an import never mistakes the object for a line of jsonl.
-fn json_member(entry: &Entry, is_first: bool) -> Result<String, &'static str> {
-    let key = entry.key_text().map_err(|_| "it is not UTF-8")?;
-    let value = entry.text().map_err(|_| "its value is not UTF-8")?;
-    Ok(format!("{}\n  {}: {}", if is_first { "" } else { "," }, Value::from(key), Value::from(value)))
-}
-
-fn refusal(key: &[u8], why: &str) -> Failure {
-    let message = format!("cannot export {} in this format: {why}; use --format jsonl", quote_key(key));
-    Failure::invalid(message)
+fn refusal(Refusal { key, why }: Refusal) -> Failure {
+    Failure::invalid(format!("cannot export {} in this format: {why}; use --format jsonl", quote_key(&key)))
 }
 
 #[cfg(test)]

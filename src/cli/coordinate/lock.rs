@@ -180,6 +180,7 @@ async fn run_command(
         ("LOGRAFT_LOCK_LEASE", lock.lease().id().to_string()),
         ("LOGRAFT_LOCK_REVISION", lock.revision().to_string()),
     ];
+    let variables = variables.each_ref().map(|(name, value)| (*name, Some(value.as_ref())));
     let mut child =
         Supervised::spawn(command, &variables, Some(schedule.deadline(lock.lease().until())), stop)?;
     // Dropping the lock would release it. After an error or a panic the command may still run, so the lease is then

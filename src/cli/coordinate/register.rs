@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use clap::Args;
 use lograft_client::{Check, Client};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::lease;
-use super::supervised::{GRACE, LAST_REQUEST, Supervised, exit_like, signals};
+use super::supervised::{LAST_REQUEST, Supervised, exit_like, signals};
 use crate::cli::args::{ClientArgs, parse_timeout};
 use crate::cli::exit::{Code, Failure, print_stderr};
 use crate::cli::read_write::keys::bytes;
@@ -42,26 +42,39 @@ pub struct RegisterArgs {
     key: OsString,
     /// Its value, such as the address of a service
     value: OsString,
-    /// Lease TTL: how long the key stays if this process dies
-    #[arg(long, value_name = "DURATION", value_parser = lease::ttl, default_value = "10s")]
-    ttl: Duration,
-    /// List the key only while this check passes: an HTTP URL, tcp://HOST:PORT, or a shell command
-    #[arg(long, value_name = "URL|COMMAND", value_parser = Check::new)]
-    check: Option<Check>,
-    /// Time between two checks
-    #[arg(long, value_name = "DURATION", value_parser = parse_timeout, default_value = "1s", requires = "check")]
-    check_interval: Duration,
-    /// Time after which a check counts as failed
-    #[arg(long, value_name = "DURATION", value_parser = parse_timeout, default_value = "2s", requires = "check")]
-    check_timeout: Duration,
-    /// Time between deleting the key and stopping the command, in which callers notice
-    #[arg(long, value_name = "DURATION", value_parser = parse_drain, default_value = "3s")]
-    drain: Duration,
+    #[command(flatten)]
+    listing: ListingArgs,
     #[command(flatten)]
     pub client: ClientArgs,
     /// Command to run while the key is registered; if omitted, keep the key until Ctrl-C
     #[arg(last = true)]
     command: Vec<OsString>,
+}
+
+/// The flags of `register` and `exec` that decide when an instance is listed.
+#[derive(Debug, Args)]
+pub(crate) struct ListingArgs {
+    /// Lease TTL: how long the key stays if this process dies
+    #[arg(long, value_name = "DURATION", value_parser = lease::ttl, default_value = "10s")]
+    pub(crate) ttl: Duration,
+    /// List the key only while this check passes: an HTTP URL, tcp://HOST:PORT, or a shell command
+    #[arg(long, value_name = "URL|COMMAND", value_parser = Check::new)]
+    check: Option<Check>,
+    /// Time between two checks
+    #[arg(long, value_name = "DURATION", value_parser = parse_timeout, default_value = "1s", requires = "check")]
+    pub(crate) check_interval: Duration,
+    /// Time after which a check counts as failed
+    #[arg(long, value_name = "DURATION", value_parser = parse_timeout, default_value = "2s", requires = "check")]
+    check_timeout: Duration,
+    /// Time between deleting the key and stopping the command, in which callers notice
+    #[arg(long, value_name = "DURATION", value_parser = parse_drain, default_value = "3s")]
+    pub(crate) drain: Duration,
+}
+
+impl ListingArgs {
+    pub(crate) fn check(&self) -> Option<Check> {
+        Some(self.check.clone()?.interval(self.check_interval).timeout(self.check_timeout))
+    }
 }
 
 fn parse_drain(text: &str) -> Result<Duration, String> {
@@ -89,9 +102,9 @@ pub async fn register(args: &RegisterArgs) -> Result<(), Failure> {
 }
 
 async fn serve(client: &Client, args: &RegisterArgs, stop: &mut Signals) -> Result<ExitStatus, Failure> {
-    let mut request = client.register(bytes(&args.key), bytes(&args.value)).ttl(args.ttl);
-    if let Some(check) = args.check.clone() {
-        request = request.check(check.interval(args.check_interval).timeout(args.check_timeout));
+    let mut request = client.register(bytes(&args.key), bytes(&args.value)).ttl(args.listing.ttl);
+    if let Some(check) = args.listing.check() {
+        request = request.check(check);
     }
     let registration = tokio::select! {
         registration = request => registration?,
@@ -100,7 +113,7 @@ async fn serve(client: &Client, args: &RegisterArgs, stop: &mut Signals) -> Resu
     if args.command.is_empty() {
         stop.any().await;
         tokio::select! {
-            () = registration.drain(args.drain) => {}
+            () = registration.drain(args.listing.drain) => {}
             _ = stop.any() => {}
         }
         return Ok(ExitStatus::default());
@@ -108,20 +121,5 @@ async fn serve(client: &Client, args: &RegisterArgs, stop: &mut Signals) -> Resu
 
     let mut child = Supervised::spawn(&args.command, &[], None, stop)?;
     child.until_stopping(stop).await;
-    let is_urgent = child.has_exited()
-        || tokio::select! {
-            () = registration.drain(args.drain) => false,
-            () = child.exited() => false,
-            _ = stop.any() => true,
-        };
-    drop(registration);
-
-    let grace = async {
-        // A service may need long to finish its requests. Its supervisor sets the limit.
-        if !is_urgent {
-            stop.any().await;
-        }
-        sleep(GRACE).await;
-    };
-    child.finish(grace).await
+    child.wind_down(async move { registration.drain(args.listing.drain).await }, stop).await
 }

@@ -1,8 +1,8 @@
-//! A command that must not outlive this process: that of `lock`, `elect` or `register`. It runs below a
+//! A command that must not outlive this process: that of `lock`, `elect`, `register` or `exec`. It runs below a
 //! [watchdog](super::watchdog), which does the signaling.
 
 use std::convert::Infallible;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::io;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::ExitStatusExt;
@@ -14,7 +14,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::select_all;
 use lograft_os::job::Job;
-use lograft_os::process::ignores_hangup;
+use lograft_os::process::{expects_signal, ignores_hangup};
 use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait};
 use tokio::process::{Child, Command};
@@ -83,7 +83,7 @@ pub(crate) fn exit_like(ended: ExitStatus) -> Result<(), Failure> {
 }
 
 /// A command and all processes that it starts. If this is dropped, the watchdog stops them.
-pub(super) struct Supervised {
+pub(crate) struct Supervised {
     watchdog: Child,
     orders: Arc<Sender>,
     reports: Receiver,
@@ -99,7 +99,8 @@ pub(super) struct Supervised {
 /// What the watchdog has reported.
 #[derive(Default)]
 struct State {
-    is_started: bool,
+    /// The command's process id, once it has started.
+    pid: Option<u32>,
     is_signaled: bool,
     is_expired: bool,
     has_unkillable: bool,
@@ -120,10 +121,11 @@ impl State {
 }
 
 impl Supervised {
-    /// Starts the command. Without a terminal, SIGHUP then asks it to reload, and is no longer one of `stop`.
-    pub(super) fn spawn(
+    /// Starts the command. Without a terminal, SIGHUP then asks it to reload, and is no longer one of `stop`. A
+    /// variable without a value is not inherited.
+    pub(crate) fn spawn(
         command: &[OsString],
-        variables: &[(&str, String)],
+        variables: &[(&str, Option<&OsStr>)],
         deadline: Option<Deadline>,
         stop: &mut Signals,
     ) -> Result<Self, Failure> {
@@ -147,7 +149,18 @@ impl Supervised {
         // A registration must not adopt the orphans of its checks, because it does not reap them.
         let job = Job::new(deadline.is_some());
         let mut watchdog = Command::from(watchdog::command(&theirs, has_own_group, command));
-        let watchdog = watchdog.envs(variables.iter().cloned()).spawn().map_err(failed)?;
+        for (name, value) in variables {
+            match value {
+                Some(value) => watchdog.env(name, value),
+                None => watchdog.env_remove(name),
+            };
+        }
+        let watchdog = watchdog.spawn().map_err(|error| match error.kind() {
+            io::ErrorKind::ArgumentListTooLong => Failure::invalid(
+                "the command's arguments and variables together exceed the system's limit, ARG_MAX",
+            ),
+            _ => failed(error),
+        })?;
 
         Ok(Self {
             watchdog,
@@ -173,23 +186,63 @@ impl Supervised {
     }
 
     /// Whether the command has exited, or could not be started.
-    pub(super) const fn has_exited(&self) -> bool {
+    pub(crate) const fn has_exited(&self) -> bool {
         self.state.has_exited()
     }
 
+    /// The exit status, once the command has exited.
+    pub(crate) const fn status(&self) -> Option<ExitStatus> {
+        self.state.status
+    }
+
+    /// Whether the command has started, and is prepared for a signal.
+    pub(crate) fn expects(&self, signal: Signal) -> bool {
+        self.state.pid.is_some_and(|pid| expects_signal(pid, signal))
+    }
+
+    /// Sends a signal to the command alone.
+    pub(crate) fn signal(&self, signal: Signal) {
+        self.orders.send(&Order::Signal(signal.as_raw()));
+    }
+
     /// Waits until the command exits, and passes on its signals meanwhile. Cancel safe.
-    pub(super) async fn exited(&mut self) {
+    pub(crate) async fn exited(&mut self) {
         self.until(State::has_exited).await;
     }
 
-    /// Waits until the command exits, its deadline passes, or this process or the watchdog is asked to stop.
-    pub(super) async fn until_stopping(&mut self, stop: &mut Signals) {
+    /// Waits until the command exits, its deadline passes, or this process or the watchdog is asked to stop. Returns
+    /// whether it was asked. Cancel safe.
+    pub(crate) async fn until_stopping(&mut self, stop: &mut Signals) -> bool {
         // A signal to all processes must be taken from `stop` now, or it would later count as a second one.
         tokio::select! {
             biased;
-            _ = stop.any() => {}
-            () = self.until(|state| state.has_exited() || state.is_expired || state.is_signaled) => {}
+            _ = stop.any() => true,
+            () = self.until(|state| state.has_exited() || state.is_expired || state.is_signaled) => self.state.is_signaled,
         }
+    }
+
+    /// Stops a service: lets `drain` complete, and then terminates the job. Another signal ends the drain, and limits the
+    /// time that is left to [`GRACE`].
+    pub(crate) async fn wind_down(
+        &mut self,
+        drain: impl Future,
+        stop: &mut Signals,
+    ) -> Result<ExitStatus, Failure> {
+        let is_urgent = tokio::select! {
+            biased;
+            () = self.exited() => true,
+            _ = drain => false,
+            _ = stop.any() => true,
+        };
+
+        let grace = async {
+            // A service may need long to finish its requests. Its supervisor sets the limit.
+            if !is_urgent {
+                stop.any().await;
+            }
+            sleep(GRACE).await;
+        };
+        self.finish(grace).await
     }
 
     /// Terminates the job, and kills it once `grace` completes, unless the command has exited by itself. Returns the
@@ -197,7 +250,16 @@ impl Supervised {
     pub(super) async fn finish(&mut self, grace: impl Future) -> Result<ExitStatus, Failure> {
         // A script that is killed by a signal leaves its children running.
         let is_normal_exit = self.state.status.is_some_and(|status| status.signal().is_none());
-        self.orders.send(if is_normal_exit { &Order::Leave } else { &Order::Stop });
+        self.end(if is_normal_exit { &Order::Leave } else { &Order::Stop }, grace).await
+    }
+
+    /// Like [`Self::finish`], but also terminates what the command has left running, which may hold its port. Cancel safe.
+    pub(crate) async fn terminate(&mut self, grace: impl Future) -> Result<ExitStatus, Failure> {
+        self.end(&Order::Stop, grace).await
+    }
+
+    async fn end(&mut self, order: &Order, grace: impl Future) -> Result<ExitStatus, Failure> {
+        self.orders.send(order);
 
         // A lock that is still held is kept for as long as an unkillable process runs.
         let has_deadline = self.has_deadline;
@@ -257,7 +319,7 @@ impl Supervised {
                 biased;
                 report = self.reports.next() => self.record(report),
                 // Until it has started the command, the watchdog would die of these signals.
-                never = self.relay.run(watchdog, ignored), if self.state.is_started => match never {},
+                never = self.relay.run(watchdog, ignored), if self.state.pid.is_some() => match never {},
             }
         }
     }
@@ -266,7 +328,7 @@ impl Supervised {
         let state = &mut self.state;
         match report {
             Some(Report::Started { pid }) => {
-                state.is_started = true;
+                state.pid = Some(pid);
                 if let Some(pid) = Pid::from_raw(pid.cast_signed()) {
                     self.job.started(pid, self.has_own_group);
                 }

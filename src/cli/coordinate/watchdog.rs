@@ -17,7 +17,7 @@ use std::time::Duration;
 use lograft_os::clock::uptime;
 use lograft_os::job::Job;
 use lograft_os::process::{inherited_descriptor, own_program, terminate_on_parent_exit};
-use rustix::process::{Pid, Signal, WaitOptions, setsid, wait};
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, setsid, wait};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
@@ -43,7 +43,7 @@ pub(super) const KILL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// When all processes of the job get SIGTERM, unless a later deadline arrives first.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-pub(super) struct Deadline {
+pub(crate) struct Deadline {
     /// A value of [`uptime`], so that a delayed message extends nothing.
     pub(super) at: Duration,
     /// The time from `at` until SIGKILL.
@@ -59,6 +59,8 @@ pub(super) enum Order {
     /// Terminates the command, which may stop its children in its own way, and then what it has left running.
     Stop,
     Kill,
+    /// Sends the command the signal with this number.
+    Signal(i32),
     /// Leaves alone what the command has left running.
     Leave,
 }
@@ -242,6 +244,12 @@ impl Watchdog {
             Some(Order::Expire(grace)) => self.expire(uptime() + grace),
             Some(Order::Stop) => self.stop(),
             Some(Order::Kill) => self.kill_by(uptime()),
+            Some(Order::Signal(number)) => {
+                if let Some((command, signal)) = self.command.zip(Signal::from_named_raw(number)) {
+                    // The command may have just exited.
+                    let _ = kill_process(command, signal);
+                }
+            }
             Some(Order::Leave) => self.may_leave = !self.is_expired,
             None => {
                 self.has_supervisor = false;

@@ -2,7 +2,7 @@
 
 mod debounce;
 mod each;
-mod mirror;
+pub(crate) mod mirror;
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;

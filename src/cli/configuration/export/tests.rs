@@ -1,6 +1,8 @@
 use std::time::Duration;
 
 use clap::ColorChoice;
+use lograft_continuous_backup::format_time;
+use serde_json::Value;
 
 use super::*;
 use crate::Node;
@@ -31,10 +33,10 @@ fn a_line_escapes_text_and_encodes_other_bytes() {
     let entry = |key: &'static [u8], value: &'static [u8]| {
         Entry::from(v1::KeyValue { key_bytes: key.into(), value_bytes: value.into(), ..Default::default() })
     };
-    assert_eq!(jsonl_line(&entry(b"a\"b", b"\xff"), None).trim_end(), r#"{"key":"a\"b","value64":"/w=="}"#);
+    assert_eq!(jsonl::line(&entry(b"a\"b", b"\xff"), None).trim_end(), r#"{"key":"a\"b","value64":"/w=="}"#);
     let at = format_time(1000);
     assert_eq!(
-        jsonl_line(&entry(b"\xff", b"1\n2"), Some(1000)).trim_end(),
+        jsonl::line(&entry(b"\xff", b"1\n2"), Some(1000)).trim_end(),
         format!(r#"{{"key64":"/w==","expiring":{{"at":"{at}","value":"1\n2"}}}}"#)
     );
 }
@@ -54,7 +56,7 @@ async fn no_export_turns_a_key_with_a_lease_into_a_permanent_one() {
         panic!("only the key with a TTL should have a deadline")
     };
     // The importer of 0.6 would accept a line that has a value at its top level.
-    let line: Value = serde_json::from_str(&jsonl_line(token, Some(*deadline_ms))).unwrap();
+    let line: Value = serde_json::from_str(&jsonl::line(token, Some(*deadline_ms))).unwrap();
     assert!(line.get("value").is_none() && line["expiring"]["value"] == "v", "{line}");
 
     let CliCommand::Configuration(ConfigurationCommand::Export(args)) =

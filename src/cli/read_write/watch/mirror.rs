@@ -13,7 +13,7 @@ use crate::cli::exit::{Failure, print_stderr};
 use crate::cli::subcommands::client;
 
 /// The quiet period without `--debounce`. Ten times as much is still less than the default drain of `register`.
-const QUIET_PERIOD: Duration = Duration::from_millis(200);
+pub(crate) const QUIET_PERIOD: Duration = Duration::from_millis(200);
 
 pub(super) async fn follow(args: &WatchArgs, prefix: Bytes) -> Result<(), Failure> {
     let mut request = client(&args.client)?.mirror(prefix).overrides(&args.overrides);
@@ -49,16 +49,22 @@ pub(super) async fn follow(args: &WatchArgs, prefix: Bytes) -> Result<(), Failur
     }
 }
 
-async fn wait_out_burst(mirror: &mut Mirror, quiet_period: Duration) -> Result<(), Error> {
+/// Waits until the mirror has had no change for `quiet_period`, or for [`MAX_PERIODS`] times as long. Returns the
+/// state after the last of these changes.
+pub(crate) async fn wait_out_burst(
+    mirror: &mut Mirror,
+    quiet_period: Duration,
+) -> Result<Option<Snapshot>, Error> {
+    let mut last = None;
     let deadline = Instant::now() + quiet_period * MAX_PERIODS;
     while Instant::now() < deadline {
         let Ok(changed) = timeout_at(deadline.min(Instant::now() + quiet_period), mirror.changed()).await
         else {
             break;
         };
-        changed?;
+        last = Some(changed?);
     }
-    Ok(())
+    Ok(last)
 }
 
 fn to_json(snapshot: &Snapshot) -> String {

@@ -1,0 +1,273 @@
+//! What the instances of a rollout tell each other, under `rollouts/NAME/`:
+//!
+//! | Key | Value | Lifetime |
+//! |---|---|---|
+//! | `record` | [`Record`] | permanent |
+//! | `instances/ID` | [`Presence`] | that of the process |
+//! | `turn/LEASE` | none: the queue of a lock | until the end of the turn |
+//!
+//! The values are JSON, which releases of different age share, so a new field needs a default. They name settings only
+//! by their [`Version`], never by values or hashes, because more users may read a rollout than its settings.
+
+use std::collections::BTreeMap;
+
+use lograft_client::Entry;
+use lograft_import::quote_key;
+use serde::{Deserialize, Serialize};
+
+/// The keys of one rollout.
+#[derive(Clone, Debug)]
+pub(crate) struct Keys {
+    pub(crate) folder: String,
+}
+
+impl Keys {
+    pub(crate) fn new(name: &str) -> Self {
+        Self { folder: format!("rollouts/{name}/") }
+    }
+
+    pub(crate) fn record(&self) -> String {
+        format!("{}record", self.folder)
+    }
+
+    pub(crate) fn presence(&self, id: &str) -> String {
+        format!("{}instances/{id}", self.folder)
+    }
+
+    pub(crate) fn turn(&self) -> String {
+        format!("{}turn", self.folder)
+    }
+}
+
+/// Identifies a state of a prefix without the history. A write raises the revision, and a deletion lowers the count, so two
+/// states with the same version have the same keys and values.
+#[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
+pub(crate) struct Version {
+    /// The latest revision at which one of the keys was written.
+    pub(crate) written: u64,
+    pub(crate) keys: u64,
+}
+
+impl Version {
+    pub(crate) fn add(&mut self, entry: &Entry) {
+        self.written = self.written.max(entry.revision());
+        self.keys += 1;
+    }
+
+    pub(crate) const fn is_empty(self) -> bool {
+        self.keys == 0
+    }
+}
+
+/// The versions of an instance's prefix and overrides. They are empty for settings from a mirror's file.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
+pub(crate) struct Layers {
+    pub(crate) base: Version,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) overrides: BTreeMap<String, Version>,
+}
+
+impl Layers {
+    pub(crate) fn new<'a>(
+        prefix: &str,
+        overrides: &[String],
+        stored: impl Iterator<Item = &'a Entry>,
+    ) -> Self {
+        let mut base = Version::default();
+        let mut overrides: BTreeMap<_, _> = overrides.iter().map(|prefix| (prefix.clone(), base)).collect();
+        for entry in stored {
+            let has = |prefix: &str| entry.key().starts_with(prefix.as_bytes());
+            if has(prefix) {
+                base.add(entry);
+            } else if let Some((_, version)) = overrides.iter_mut().find(|(prefix, _)| has(prefix)) {
+                version.add(entry);
+            }
+        }
+        Self { base, overrides }
+    }
+
+    /// What is to blame if these settings fail where `good` ones have worked: the base, and the overrides that differ.
+    pub(crate) fn suspects(&self, good: &Self) -> Self {
+        let mut suspects = self.clone();
+        suspects
+            .overrides
+            .retain(|prefix, version| good.overrides.get(prefix).is_some_and(|good| good != version));
+        suspects
+    }
+
+    /// Whether these settings have all of the `suspects`.
+    pub(crate) fn includes(&self, suspects: &Self) -> bool {
+        self.base == suspects.base
+            && suspects.overrides.iter().all(|(prefix, version)| self.overrides.get(prefix) == Some(version))
+    }
+
+    /// Whether a prefix that both have is in different versions.
+    pub(crate) fn contradicts(&self, other: &Self) -> bool {
+        let differs = |(prefix, version)| self.overrides.get(prefix).is_some_and(|own| own != version);
+        self.base != other.base || other.overrides.iter().any(differs)
+    }
+}
+
+/// A version of the prefix, and a revision at which it had that version.
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Serialize)]
+pub(crate) struct Mark {
+    pub(crate) revision: u64,
+    pub(crate) version: Version,
+}
+
+/// The state of a rollout. Every write of it is conditional on the revision that its writer has read.
+#[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
+pub(crate) struct Record {
+    /// The prefix of the settings.
+    pub(crate) prefix: String,
+    /// The last settings that all instances have taken.
+    pub(crate) good: Mark,
+    /// The newest settings that an instance has seen.
+    pub(crate) latest: Mark,
+    /// The attempts at `latest` that are under way or have failed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) attempts: Vec<Attempt>,
+}
+
+/// An instance records this before it tries a change, and removes it after a success. Meanwhile no other instance tries
+/// the same, so an attempt that ends its own process needs no further write to count as a failure.
+#[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
+pub(crate) struct Attempt {
+    /// The id of the instance's [`Presence`].
+    pub(crate) id: String,
+    pub(crate) instance: String,
+    pub(crate) suspects: Layers,
+    /// The revision of the settings that it tries.
+    pub(crate) revision: u64,
+    /// The revision of the settings that it ran before.
+    pub(crate) good_revision: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) failure: Option<String>,
+}
+
+/// One running instance.
+#[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
+pub(crate) struct Presence {
+    pub(crate) name: String,
+    pub(crate) prefix: String,
+    pub(crate) phase: Phase,
+    /// The revision of the settings that it runs; 0 before its start.
+    pub(crate) revision: u64,
+    pub(crate) layers: Layers,
+    /// The version of the prefix that the program was last given. Later ones made no difference to it.
+    pub(crate) loaded: Version,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) problem: Option<Problem>,
+}
+
+#[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Phase {
+    /// The program has not passed its check yet.
+    Starting,
+    /// It has passed its check, but not for long enough.
+    Settling,
+    /// It takes a change in its turn.
+    Trying,
+    Healthy,
+    Unhealthy(String),
+}
+
+/// Why an instance cannot take the newest settings.
+#[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
+pub(crate) struct Problem {
+    /// The settings that are invalid. Empty if they cannot be read.
+    pub(crate) layers: Layers,
+    pub(crate) why: String,
+}
+
+/// Where a new instance finds its first settings. `None` stands for the present.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Origin {
+    pub(crate) revision: Option<u64>,
+    /// The version that the prefix must have there.
+    pub(crate) version: Version,
+    pub(crate) overrides_revision: Option<u64>,
+}
+
+/// The keys of a rollout at one revision.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Board {
+    pub(crate) record: Option<Record>,
+    /// The revision of the last write of the record's key; 0 if there is none.
+    pub(crate) record_revision: u64,
+    /// By id.
+    pub(crate) instances: BTreeMap<String, Presence>,
+}
+
+impl Board {
+    /// Fails if a key has a value that is not a rollout's, which must not be overwritten.
+    pub(crate) fn parse<'a>(keys: &Keys, entries: impl Iterator<Item = &'a Entry>) -> Result<Self, String> {
+        let foreign =
+            |entry: &Entry| format!("{} was not written by a rollout: delete it", quote_key(entry.key()));
+        let record_key = keys.record();
+        let instances = keys.presence("");
+        let mut board = Self::default();
+        for entry in entries {
+            if entry.key() == record_key.as_bytes() {
+                let record: Record = entry.json().map_err(|_| foreign(entry))?;
+                board.record_revision = entry.revision();
+                // An import may bring a record along whose revisions are those of another cluster.
+                board.record = Some(record).filter(|record| record.latest.revision <= entry.revision());
+            } else if let Some(id) = entry.key().strip_prefix(instances.as_bytes()) {
+                let presence = entry.json().map_err(|_| foreign(entry))?;
+                board.instances.insert(String::from_utf8_lossy(id).into_owned(), presence);
+            }
+        }
+        Ok(board)
+    }
+
+    /// Returns the board for an instance of `prefix`. Fails if instances of another prefix use the same name.
+    pub(crate) fn for_prefix(mut self, prefix: &str) -> Result<Self, String> {
+        if let Some(other) = self.instances.values().find(|presence| presence.prefix != prefix) {
+            let prefix = quote_key(other.prefix.as_bytes());
+            return Err(format!("instances on the settings {prefix} use this rollout: choose another name"));
+        }
+        self.record.take_if(|record| record.prefix != prefix);
+        Ok(self)
+    }
+
+    pub(crate) fn attempts(&self) -> impl Iterator<Item = &Attempt> {
+        self.record.iter().flat_map(|record| &record.attempts)
+    }
+
+    /// Why an attempt has failed; `None` while it is under way.
+    pub(crate) fn failure<'a>(&self, attempt: &'a Attempt) -> Option<&'a str> {
+        match &attempt.failure {
+            Some(why) => Some(why),
+            None if self.instances.contains_key(&attempt.id) => None,
+            None => Some("it was killed or cut off during its attempt"),
+        }
+    }
+
+    /// Where a new instance starts whose newest settings have these `layers`; `None` if it starts on those.
+    ///
+    /// It takes the last good version of the prefix, but its present overrides unless an attempt suspects them: they may
+    /// have been set just before its start, and give it its own address or region.
+    pub(crate) fn origin(&self, layers: &Layers) -> Option<Origin> {
+        let good = self.record.as_ref()?.good;
+        let revision = (good.version != layers.base).then_some(good.revision);
+        let suspecting = self.attempts().filter(|attempt| {
+            !attempt.suspects.overrides.is_empty()
+                && layers.includes(&Layers { base: layers.base, ..attempt.suspects.clone() })
+        });
+        let overrides_revision = suspecting.map(|attempt| attempt.good_revision).min();
+        (revision.is_some() || overrides_revision.is_some()).then_some(Origin {
+            revision,
+            version: good.version,
+            overrides_revision,
+        })
+    }
+
+    /// Returns the record without its failed attempts; `None` if there are none.
+    pub(crate) fn retried(&self) -> Option<Record> {
+        let mut record = self.record.clone()?;
+        record.attempts.retain(|attempt| self.failure(attempt).is_none());
+        (Some(&record) != self.record.as_ref()).then_some(record)
+    }
+}

@@ -1,0 +1,152 @@
+//! How far a rollout has come, judged by the present versions of the settings. The record may lag behind those.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Serialize;
+
+use super::board::{Attempt, Board, Layers, Phase, Presence, Version};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum State {
+    /// Some instances are still to take the newest settings.
+    Running,
+    /// All instances are healthy on the newest settings.
+    Finished,
+    /// Some instances will not become so without a change or a retry.
+    Stopped,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct Progress {
+    pub(super) state: State,
+    /// What it is waiting for, or why it has stopped.
+    pub(super) reason: String,
+    pub(super) good_revision: Option<u64>,
+    pub(super) instances: Vec<Row>,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct Row {
+    pub(super) name: String,
+    /// The revision of the settings that it runs; 0 before its start.
+    pub(super) revision: u64,
+    pub(super) state: Standing,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(super) reason: String,
+}
+
+/// Where one instance stands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Standing {
+    /// It is healthy on the newest settings.
+    Current,
+    Starting,
+    Trying,
+    /// It is still to take the newest settings.
+    Waiting,
+    /// It does not take them, because they have failed or are invalid.
+    Held,
+    /// It is unhealthy on them.
+    Unhealthy,
+}
+
+impl Standing {
+    pub(super) const fn name(self) -> &'static str {
+        match self {
+            Self::Current => "current",
+            Self::Starting => "starting",
+            Self::Trying => "trying",
+            Self::Waiting => "waiting",
+            Self::Held => "held",
+            Self::Unhealthy => "unhealthy",
+        }
+    }
+}
+
+impl Board {
+    /// The prefix of the settings; `None` if there is no such rollout.
+    pub(super) fn prefix(&self) -> Option<&str> {
+        let announced = self.instances.values().next().map(|presence| &presence.prefix);
+        announced.or(self.record.as_ref().map(|record| &record.prefix)).map(String::as_str)
+    }
+
+    /// The prefixes of all overrides that the board names.
+    pub(super) fn overrides(&self) -> BTreeSet<&String> {
+        let layers = self.instances.values().map(|presence| &presence.layers);
+        layers
+            .chain(self.attempts().map(|attempt| &attempt.suspects))
+            .flat_map(|layers| layers.overrides.keys())
+            .collect()
+    }
+
+    /// `present` has the versions of the prefix and of all [overrides](Self::overrides).
+    pub(super) fn progress(&self, present: &Layers) -> Progress {
+        let failed: Vec<_> = self
+            .attempts()
+            .filter(|attempt| present.includes(&attempt.suspects))
+            .filter_map(|attempt| Some((attempt, self.explain(attempt, self.failure(attempt)?))))
+            .collect();
+        let mut instances: Vec<_> =
+            self.instances.values().map(|presence| self.row(presence, present, &failed)).collect();
+        instances.sort_by(|one, other| one.name.cmp(&other.name));
+
+        let count = |wanted: &[Standing]| instances.iter().filter(|row| wanted.contains(&row.state)).count();
+        let summary = format!("{} of {} instances are current", count(&[Standing::Current]), instances.len());
+        let stuck = instances.iter().find(|row| matches!(row.state, Standing::Held | Standing::Unhealthy));
+        let good = self.record.as_ref().map(|record| record.good);
+        let (state, reason) = match failed.iter().find(|(attempt, _)| attempt.suspects.overrides.is_empty()) {
+            Some((_, why)) => (State::Stopped, why.clone()),
+            None if instances.is_empty() => (State::Stopped, "no instance is running".to_owned()),
+            None if count(&[Standing::Starting, Standing::Trying, Standing::Waiting]) > 0 => {
+                (State::Running, summary)
+            }
+            None if let Some(row) = stuck => {
+                (State::Stopped, format!("{} is {}: {}", row.name, row.state.name(), row.reason))
+            }
+            None if good.is_some_and(|good| good.version == present.base) => (State::Finished, summary),
+            None => (State::Running, summary),
+        };
+        Progress { state, reason, good_revision: good.map(|good| good.revision), instances }
+    }
+
+    fn explain(&self, attempt: &Attempt, why: &str) -> String {
+        let revision = self.shared_revision(&attempt.suspects, attempt.revision);
+        format!("revision {revision} has failed on {}: {why}", attempt.instance)
+    }
+
+    /// Instances that have read the same settings at different revisions are shown with the one that the record has.
+    fn shared_revision(&self, layers: &Layers, read_at: u64) -> u64 {
+        let mut marks = self.record.iter().flat_map(|record| [record.latest, record.good]);
+        let Some(mark) = marks.find(|mark| mark.version == layers.base) else { return read_at };
+        layers.overrides.values().map(|version| version.written).fold(mark.revision, u64::max)
+    }
+
+    fn row(&self, presence: &Presence, present: &Layers, failed: &[(&Attempt, String)]) -> Row {
+        let own =
+            |prefix: &String| (prefix.clone(), present.overrides.get(prefix).copied().unwrap_or_default());
+        let overrides: BTreeMap<String, Version> = presence.layers.overrides.keys().map(own).collect();
+        let target = Layers { base: present.base, overrides };
+        let failure = failed.iter().find(|(attempt, _)| target.includes(&attempt.suspects));
+
+        let (state, reason) = match (&presence.phase, &presence.problem) {
+            (Phase::Trying, _) => (Standing::Trying, ""),
+            (Phase::Starting | Phase::Settling, _) => (Standing::Starting, ""),
+            (Phase::Healthy, _) if presence.layers == target => (Standing::Current, ""),
+            (Phase::Unhealthy(why), _) if presence.layers == target => (Standing::Unhealthy, why.as_str()),
+            (Phase::Healthy | Phase::Unhealthy(_), problem) => match (failure, problem) {
+                (Some((_, why)), _) => (Standing::Held, why.as_str()),
+                (None, Some(problem)) if !problem.layers.contradicts(present) => {
+                    (Standing::Held, problem.why.as_str())
+                }
+                (None, Some(problem)) if problem.layers.base.is_empty() => {
+                    (Standing::Waiting, problem.why.as_str())
+                }
+                (None, Some(_) | None) => (Standing::Waiting, ""),
+            },
+        };
+        let revision = self.shared_revision(&presence.layers, presence.revision);
+        Row { name: presence.name.clone(), revision, state, reason: reason.to_owned() }
+    }
+}
