@@ -23,6 +23,7 @@ static PAGES: &[(&str, &str)] = &[
     page!("guide", "leases-and-locks"),
     page!("guide", "service-discovery"),
     page!("guide", "settings"),
+    page!("guide", "rollouts"),
     page!("guide", "history-and-undo"),
     page!("guide", "import-and-export"),
     page!("guide", "web-console"),
