@@ -13,7 +13,7 @@ use rcgen::{CertificateRevocationListParams, Issuer, KeyIdMethod, KeyPair};
 const REFERENCE: &str = include_str!("../../docs/reference/flags.md");
 
 /// The flags whose files are only written, or are read byte for byte.
-const NOT_TEXT: [&str; 3] = ["--audit-log", "--mirror-file", "--value-file"];
+const NOT_TEXT: [&str; 4] = ["--audit-log", "--file", "--mirror-file", "--value-file"];
 
 const SERVE: &str = "serve --config-file lograft.toml --root-token-file token --backup-key-file backup.key \
     --cert-file n1.crt --key-file n1.key --trusted-ca-file ca.crt --client-crl-file crl.pem \

@@ -191,7 +191,7 @@ async fn export_writes_each_format_from_one_revision_or_names_the_key_that_it_re
         ("env", b"app/z", b"C:\\", "app/z in this format: a shell and dotenv"),
         ("env", b"app/z", b"a\r\n", "app/z in this format: a shell and dotenv"),
         ("env", b"app/OPTIND", b"a[$(id)]", "app/OPTIND in this format: a shell would evaluate"),
-        ("env", b"app/db/host", b"v", "app/db/host in this format: the part after the prefix is not"),
+        ("env", b"app/2fa", b"v", "app/2fa in this format: its variable would begin with a digit"),
         ("env", b"app/", b"v", "app/ in this format: the part after the prefix is not"),
     ] {
         store.reset(&[(b"app/A".to_vec(), vec![b'a'; 100_000]), (key.to_vec(), value.to_vec())].into()).await;
