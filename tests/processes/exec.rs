@@ -208,6 +208,23 @@ async fn the_file_follows_valid_changes_and_nothing_else_disturbs_the_program() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_write_of_the_file_that_has_failed_is_repeated() {
+    let lab = Lab::start(1).await;
+    lab.import("app/", "limit: 1").await;
+    let folder = lab.dir.path().join("etc");
+    fs::create_dir(&folder).unwrap();
+    let program = "sh -c 'echo start >log; while [ -e log ]; do sleep 0.05; done'";
+    let exec = lab.spawn("exec", &format!("exec --prefix app/ --file etc/app.yaml -- {program}"));
+    lab.eventually_reads("log", "start\n").await;
+
+    fs::remove_dir_all(&folder).unwrap();
+    lab.client.set("app/limit", "2").await.unwrap();
+    exec.eventually_reports("cannot write").await;
+    fs::create_dir(&folder).unwrap();
+    lab.eventually_reads("etc/app.yaml", "limit: 2\n").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_restarts_nothing_and_a_denial_only_deletes_the_mirror_file() {
     let lab = Lab::start(1).await;
     lab.import("app/", "limit: 1").await;

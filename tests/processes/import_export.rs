@@ -220,10 +220,14 @@ async fn any_bytes_round_trip_through_jsonl_and_the_other_formats_round_trip_or_
             key.first().is_some_and(|first| !first.is_ascii_digit())
                 && key.iter().all(|byte| byte.is_ascii_alphanumeric() || *byte == b'_')
         };
-        let is_env = is_text && relative.iter().all(|(key, value)| is_name(key) && !value.contains(&0));
+        let is_env = is_text && relative.values().all(|value| !value.contains(&0));
         store.reset(&stored).await;
         for (format, fits) in [("jsonl", true), ("json", is_text), ("env", is_env)] {
             let export = format!("export --prefix app/ --format {format}");
+            // Other names are converted, so an import cannot restore them.
+            if format == "env" && fits && !relative.keys().all(|key| is_name(key)) {
+                continue;
+            }
             if !fits {
                 store.fails(&export, "", INVALID_INPUT, "cannot export");
                 continue;

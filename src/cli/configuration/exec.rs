@@ -37,7 +37,7 @@ use source::Source;
 Examples:
   lograft exec --prefix prod/api/ --overrides canary/api-1/ -- ./api
                                       start the program with prod/api/db/host in DB_HOST
-  lograft exec --prefix prod/api/ --file api.properties --signal HUP -- ./api
+  lograft exec --prefix prod/api/ --file api.yaml --signal HUP -- ./api
                                       keep a file current, and signal the program after each change
   lograft exec --prefix prod/api/ --rollout api --check http://localhost:8080/health -- ./api
                                       let the instances restart in turns, and stop a bad change at the first
@@ -84,7 +84,7 @@ pub struct ExecArgs {
     /// In a nested format, also write untyped keys NAME/0, NAME/1 and so on as a list
     #[arg(long, requires = "file")]
     indexed_lists: bool,
-    /// Send the program this signal after the file has changed, such as HUP or USR1
+    /// Send the program this signal after the file has changed, such as HUP; it ends a program that has no handler
     #[arg(long, value_parser = parse_signal, requires = "file")]
     signal: Option<Signal>,
 

@@ -1,5 +1,6 @@
 //! `lograft exec --rollout` with real programs. The rules themselves are tested beside their code.
 
+use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use lograft_harness::auth::{role, set_user};
@@ -208,6 +209,83 @@ async fn a_signal_replaces_the_restart_in_both_directions() {
     lab.client.set("app/value", "bad").await.unwrap();
     lab.stops().await;
     lab.eventually_reads("log", "start\nVALUE=bad\nVALUE=good\n").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_program_that_its_signal_does_not_heal_is_restarted() {
+    let lab = Lab::start(1).await;
+    lab.client.set("app/value", "good").await.unwrap();
+    let program = "trap 'cp app.env loaded; trap : USR1' USR1; cp app.env loaded; cat loaded >>log
+        while [ -e log ]; do sleep 0.05; done";
+    lab.write("program", program);
+    let flags = "--file app.env --signal USR1 --check 'grep =good loaded' --start-timeout 3s";
+    let instance = lab.spawn("a", &format!("exec {QUICK} {flags} -- sh program"));
+    lab.finishes_with(1).await;
+    lab.client.set("app/value", "bad").await.unwrap();
+    lab.eventually_reads("log", "VALUE=good\nVALUE=good\n").await;
+
+    lab.write("loaded", "");
+    instance.eventually_reports("the program is unhealthy").await;
+    lab.client.set("app/value", "good2").await.unwrap();
+    lab.eventually_reads("log", "VALUE=good\nVALUE=good\nVALUE=good2\n").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_file_that_cannot_be_written_stops_the_rollout_but_not_the_program() {
+    let lab = Lab::start(1).await;
+    lab.client.set("app/value", "1").await.unwrap();
+    let folder = lab.dir.path().join("etc");
+    fs::create_dir(&folder).unwrap();
+    let program = "sh -c 'cat etc/app.env >>log; while [ -e log ]; do sleep 0.05; done'";
+    let flags = "--file etc/app.env --register services/a a --drain 100ms";
+    let _instance = lab.spawn("a", &format!("exec {QUICK} {flags} -- {program}"));
+    lab.finishes_with(1).await;
+    let listed = lab.client.get("services/a").await.unwrap().unwrap().revision();
+
+    fs::remove_dir_all(&folder).unwrap();
+    lab.client.set("app/value", "2").await.unwrap();
+    assert!(lab.stops().await.contains("cannot write"));
+    assert_eq!(lab.client.get("services/a").await.unwrap().unwrap().revision(), listed);
+
+    fs::create_dir(&folder).unwrap();
+    lab.output("rollout retry app").await;
+    lab.eventually_reads("log", "VALUE=1\nVALUE=2\n").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_mirror_file_never_keeps_settings_that_have_only_begun_to_pass() {
+    let mut lab = Lab::start(1).await;
+    lab.client.set("app/value", "good").await.unwrap();
+    lab.output("exec --prefix app/ --mirror-file mirror -- true").await;
+    lab.client.set("app/value", "new").await.unwrap();
+    let flags = "--rollout app --mirror-file mirror --check-interval 50ms --min-healthy 1h";
+    let program = "sh -c 'until [ $(cat checks | wc -l) -gt 3 ]; do sleep 0.05; done'";
+    lab.output(&format!("exec --prefix app/ {flags} --check 'echo >>checks' -- {program}")).await;
+
+    lab.cluster.nodes[0].kill();
+    assert_eq!(lab.output("exec --prefix app/ --mirror-file mirror -- printenv VALUE").await, "good\n");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn past_settings_are_read_by_the_schema_and_a_wait_outlasts_an_outage() {
+    let mut lab = Lab::start(1).await;
+    lab.write("schema.json", r#"{"properties": {"value": {"type": "string"}}}"#);
+    lab.output("schema set app/ schema.json").await;
+    lab.client.set("app/value", "1").await.unwrap();
+    let _first = lab.instance("a", "");
+    lab.finishes_with(1).await;
+    let turn = lab.client.lock("rollouts/app/turn").await.unwrap();
+    lab.client.set("app/value", "2").await.unwrap();
+    let file = lab.output("exec --prefix app/ --rollout app --file app.json -- cat app.json").await;
+    assert!(file.contains(r#""value": "1""#), "{file}");
+
+    let mut job = lab.spawn("job", "rollout status app --wait --command-timeout 2s");
+    job.eventually_reports("instances are current").await;
+    lab.cluster.nodes[0].kill();
+    job.eventually_reports("127.0.0.1").await;
+    lab.cluster.nodes[0].start();
+    drop(turn);
+    assert_eq!(job.code().await, Some(0), "{}", job.errors());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use lograft_client::{Entry, Snapshot};
 use lograft_document::Kind;
 use lograft_import::{check_folder, quote_key};
+use tempfile::NamedTempFile;
 
 use super::ExecArgs;
 use crate::cli::configuration::formats::variables::Naming;
@@ -23,7 +24,7 @@ const MAX_VARIABLE_BYTES: usize = 128 << 10;
 /// stands for any text. Not every `LD_` is listed, because settings begin with that too.
 const GUARDED: &str = "\
     PATH LOGRAFT_* LD_AUDIT LD_DEBUG* LD_LIBRARY_PATH LD_ORIGIN_PATH LD_PRELOAD LD_PROFILE* LD_TRACE_* DYLD_* GCONV_PATH \
-    GLIBC_TUNABLES HOSTALIASES LOCPATH BASH_ENV BASHOPTS IFS PS4 SHELLOPTS CLASSPATH JAVA_HOME JAVA_OPTS JAVA_TOOL_OPTIONS \
+    GLIBC_TUNABLES LOCPATH BASH_ENV BASHOPTS IFS PS4 SHELLOPTS CLASSPATH JAVA_HOME JAVA_OPTS JAVA_TOOL_OPTIONS \
     JDK_JAVA_OPTIONS _JAVA_OPTIONS NODE_EXTRA_CA_CERTS NODE_OPTIONS NODE_PATH NODE_TLS_REJECT_UNAUTHORIZED PYTHONHOME \
     PYTHONPATH PYTHONSTARTUP PYTHONUSERBASE PYTHONWARNINGS PERL5LIB PERL5OPT PERLLIB RUBYLIB RUBYOPT GEM_HOME GEM_PATH \
     PHPRC PHP_INI_SCAN_DIR LUA_INIT* DOTNET_STARTUP_HOOKS CORECLR_* OPENSSL_CONF OPENSSL_MODULES SSL_CERT_DIR SSL_CERT_FILE \
@@ -122,14 +123,10 @@ impl Target {
         let entries: Vec<_> = snapshot.iter().collect();
         let mut payload = Payload::default();
         if self.layout.format == FileFormat::Env {
-            for (name, entry) in self.layout.naming.variables(prefix, &entries)? {
-                if is_guarded(&name) && !self.allowed.contains(&name) {
-                    let why = format!(
-                        "{name} changes how a program runs: pass --env-prefix, or --allow-env {name}"
-                    );
-                    return Err(Refusal::new(entry, why));
-                }
-                if self.file.is_none() {
+            let variables = self.layout.naming.variables(prefix, &entries)?;
+            self.guard(&variables)?;
+            if self.file.is_none() {
+                for (name, entry) in variables {
                     let value = value(&name, entry)?;
                     payload.variables.push((name, value));
                 }
@@ -142,10 +139,35 @@ impl Target {
         Ok(payload)
     }
 
+    fn guard(&self, variables: &[(String, &Entry)]) -> Result<(), Refusal> {
+        let refused: Vec<_> =
+            variables.iter().filter(|(name, _)| is_guarded(name) && !self.allowed.contains(name)).collect();
+        let Some((name, entry)) = refused.first() else { return Ok(()) };
+        let flags: Vec<_> = refused.iter().map(|(name, _)| format!("--allow-env {name}")).collect();
+        Err(Refusal::new(
+            entry,
+            format!("{name} changes how a program runs: pass --env-prefix, or {}", flags.join(" ")),
+        ))
+    }
+
     /// Replaces the file, if there is one.
     pub(super) fn write(&self, delivery: &Delivery) -> Result<(), Failure> {
+        self.stage(delivery, |file, path| Ok(file.into_temp_path().persist(path)?))
+    }
+
+    /// Fails where [`Self::write`] would, but leaves the file as it is.
+    pub(super) fn rehearse(&self, delivery: &Delivery) -> Result<(), Failure> {
+        self.stage(delivery, |file, _| file.close())
+    }
+
+    fn stage(
+        &self,
+        delivery: &Delivery,
+        finish: impl FnOnce(NamedTempFile, &Path) -> io::Result<()>,
+    ) -> Result<(), Failure> {
         let Some(path) = &self.file else { return Ok(()) };
-        replace(path, delivery.payload.file.as_bytes())
+        write_beside(path, delivery.payload.file.as_bytes())
+            .and_then(|(file, path)| finish(file, &path))
             .map_err(|error| Failure::error(format!("cannot write {}: {error}", path.display())))
     }
 }
@@ -179,16 +201,16 @@ fn value(name: &str, entry: &Entry) -> Result<Option<OsString>, Refusal> {
     Ok((!is_null).then(|| OsStr::from_bytes(value).to_owned()))
 }
 
-/// Replaces a file atomically, or the one that a link leads to. It is not synced, because each start writes it again.
-fn replace(path: &Path, contents: &[u8]) -> io::Result<()> {
+/// Returns a temporary file, and the file that it is to replace: `path`, or the one that a link leads to. It is not
+/// synced, because each start writes it again.
+fn write_beside(path: &Path, contents: &[u8]) -> io::Result<(NamedTempFile, PathBuf)> {
     let path = if path.is_symlink() { fs::canonicalize(path)? } else { absolute(path)? };
     // A rename would replace even `/dev/null`.
     if fs::metadata(&path).is_ok_and(|found| !found.is_file()) {
         return Err(io::Error::other("it is not a regular file"));
     }
     // Only its owner can read a temporary file.
-    let mut file = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(&path))?;
+    let mut file = NamedTempFile::new_in(path.parent().unwrap_or(&path))?;
     file.write_all(contents)?;
-    file.persist(path)?;
-    Ok(())
+    Ok((file, path))
 }

@@ -33,12 +33,17 @@ pub(crate) enum Event {
 }
 
 /// How a running program takes other settings.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Switch {
-    /// Whether it is serving, so that it must not be interrupted before it is unlisted.
-    pub(crate) is_voluntary: bool,
-    /// Whether nobody has run the settings yet, so that it is listed only once they have held for a while.
-    pub(crate) is_cautious: bool,
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Switch {
+    /// It is serving, so it must not be interrupted before it is unlisted.
+    InTurn {
+        /// Whether nobody has run the settings yet, so that it is listed only once they have held for a while.
+        is_cautious: bool,
+    },
+    /// It returns to the settings that it had before its turn.
+    Back,
+    /// It does not work, so it may not react to its signal either.
+    Restart,
 }
 
 pub(crate) struct Program<'a> {
@@ -53,6 +58,10 @@ pub(crate) struct Program<'a> {
     /// Whether the process has ever been healthy, so that it is prepared for its signal.
     was_healthy: bool,
     is_signal_due: bool,
+    /// See [`Self::is_reloading`].
+    is_reloading: bool,
+    /// Why the program could not be given the settings of its turn. It still runs the earlier ones.
+    refusal: Option<String>,
     health: Health,
     probes: BoxStream<'static, Probe>,
     listing: Option<Listing>,
@@ -85,6 +94,8 @@ impl<'a> Program<'a> {
             started_at: now,
             was_healthy: false,
             is_signal_due: false,
+            is_reloading: false,
+            refusal: None,
             health: Health::new(limits(args), Duration::ZERO, Duration::ZERO),
             probes: stream::pending().boxed(),
             listing,
@@ -99,6 +110,9 @@ impl<'a> Program<'a> {
     }
 
     pub(crate) fn condition(&self) -> Condition {
+        if let Some(why) = &self.refusal {
+            return Condition::Unhealthy { why: why.clone(), since: self.epoch.elapsed() };
+        }
         let (why, is_success) = match &self.process {
             Ok(process) if !process.has_exited() => return self.health.condition().clone(),
             Ok(process) => match process.status() {
@@ -108,6 +122,11 @@ impl<'a> Program<'a> {
             Err(failure) => (failure.to_string(), false),
         };
         Condition::Exited { why, is_failed_start: !is_success && !self.was_healthy }
+    }
+
+    /// Whether the program has had its signal in a rollout, and has not been healthy since.
+    pub(crate) const fn is_reloading(&self) -> bool {
+        self.is_reloading
     }
 
     /// Starts the program for the first time. Fails if its file cannot be written.
@@ -163,7 +182,10 @@ impl<'a> Program<'a> {
         };
 
         self.health.observe(&result, self.epoch.elapsed());
-        self.was_healthy |= *self.health.condition() == Condition::Healthy;
+        if *self.health.condition() == Condition::Healthy {
+            self.was_healthy = true;
+            self.is_reloading = false;
+        }
         if let Some(listing) = self.listing.as_ref().filter(|_| self.health.is_cleared()) {
             listing.results.send_modify(|last| *last = result);
         }
@@ -205,12 +227,23 @@ impl<'a> Program<'a> {
 
     /// Gives the program other settings, by its signal or a restart. Returns `false` if a signal asks to stop meanwhile.
     pub(crate) async fn switch(&mut self, settings: &Delivery, how: Switch, stop: &mut Signals) -> bool {
+        let is_voluntary = matches!(how, Switch::InTurn { .. });
+        if self.refusal.take().is_some() && self.written.as_ref() == Some(settings) {
+            return true;
+        }
+        // A full disk must not take a working program out of service.
+        if is_voluntary && let Err(failure) = self.target.rehearse(settings) {
+            self.refusal = Some(failure.to_string());
+            return true;
+        }
+
         let is_registered = !self.args.register.is_empty();
-        let is_cautious = how.is_cautious && is_registered;
-        let reloads = self.args.signal.is_some() && self.was_healthy && self.is_running();
+        let is_cautious = how == Switch::InTurn { is_cautious: true } && is_registered;
+        let reloads =
+            self.args.signal.is_some() && how != Switch::Restart && self.was_healthy && self.is_running();
         let vacate = async {
             if is_cautious || !reloads {
-                self.unlist(how.is_voluntary).await;
+                self.unlist(is_voluntary).await;
             }
             while !self.write(settings) {
                 sleep(RETRY_PAUSE).await;
@@ -231,6 +264,7 @@ impl<'a> Program<'a> {
         // Without a check, only time shows that a program has opened its port.
         let is_unchecked = is_registered && !reloads && self.args.listing.check().is_none();
         let quarantine = if is_cautious || is_unchecked { self.args.min_healthy } else { Duration::ZERO };
+        self.is_reloading = reloads;
         if reloads {
             self.reload();
             // A check right after the signal would still see the old settings.

@@ -46,7 +46,7 @@ impl Reader {
             self.target.prepare(snapshot)
         };
         match content {
-            Ok(content) => Ok(Settings { revision, layers, content }),
+            Ok(content) => Ok(Settings { revision, overrides_revision: revision, layers, content }),
             Err(why) => Err(Problem { layers, why }),
         }
     }
@@ -165,7 +165,12 @@ impl Source {
         };
         match snapshot {
             Ok(snapshot) => {
-                Ok(self.reader.read(snapshot).ok().filter(|past| past.layers.base == origin.version))
+                let past = self.reader.read(snapshot).ok().filter(|past| past.layers.base == origin.version);
+                Ok(past.map(|past| Settings {
+                    revision: origin.revision.unwrap_or(past.revision),
+                    overrides_revision: origin.overrides_revision.unwrap_or(past.revision),
+                    ..past
+                }))
             }
             Err(Error::Compacted(_)) => Ok(None),
             Err(error) => Err(error),

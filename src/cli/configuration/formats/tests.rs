@@ -97,7 +97,7 @@ fn toml_keeps_each_type_or_refuses_the_key() {
     let table = |text: &str| text.parse::<::toml::Table>().unwrap();
     assert_eq!(table(&render(FileFormat::Toml, false, &keys)), table(expected));
 
-    assert_eq!(render(FileFormat::Toml, false, &[("a/b", "", "null")]), "app/a/b: TOML has no null");
+    assert!(render(FileFormat::Toml, false, &[("a/b", "", "null")]).starts_with("app/a/b: TOML has no null"));
     assert!(render(FileFormat::Toml, false, &[("ids", "[9223372036854775808]", "json")]).contains("64 bits"));
 }
 

@@ -34,7 +34,9 @@ fn convert(folder: &[u8], document: &Document) -> Result<Value, Refusal> {
         Document::Typed(Kind::Number, text) => {
             number(text).ok_or_else(|| refusal("its number exceeds TOML's 64 bits"))
         }
-        Document::Typed(Kind::Null, _) => Err(refusal("TOML has no null")),
+        Document::Typed(Kind::Null, _) => {
+            Err(refusal("TOML has no null: delete the key, or use YAML or JSON"))
+        }
     }
 }
 

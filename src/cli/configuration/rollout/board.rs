@@ -91,7 +91,7 @@ impl Layers {
         let mut suspects = self.clone();
         suspects
             .overrides
-            .retain(|prefix, version| good.overrides.get(prefix).is_some_and(|good| good != version));
+            .retain(|prefix, version| good.overrides.get(prefix).copied().unwrap_or_default() != *version);
         suspects
     }
 
@@ -124,7 +124,7 @@ pub(crate) struct Record {
     pub(crate) good: Mark,
     /// The newest settings that an instance has seen.
     pub(crate) latest: Mark,
-    /// The attempts at `latest` that are under way or have failed.
+    /// The attempts that are under way or have failed, while they [matter](Board::matters).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) attempts: Vec<Attempt>,
 }
@@ -139,7 +139,7 @@ pub(crate) struct Attempt {
     pub(crate) suspects: Layers,
     /// The revision of the settings that it tries.
     pub(crate) revision: u64,
-    /// The revision of the settings that it ran before.
+    /// A revision that has the overrides on which it ran before.
     pub(crate) good_revision: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) failure: Option<String>,
@@ -243,6 +243,36 @@ impl Board {
             None if self.instances.contains_key(&attempt.id) => None,
             None => Some("it was killed or cut off during its attempt"),
         }
+    }
+
+    /// Whether a healthy program has been given this version of the prefix.
+    pub(crate) fn has_tested(&self, version: Version) -> bool {
+        self.instances.values().any(|presence| presence.phase == Phase::Healthy && presence.loaded == version)
+    }
+
+    /// Whether an attempt holds back an instance that would go from its `good` settings to `target`.
+    pub(crate) fn holds_back(&self, attempt: &Attempt, target: &Layers, good: &Layers) -> bool {
+        // If each instance could blame its own overrides, a bad change of the prefix would reach all of them.
+        let is_ambiguous = attempt.suspects.base == target.base
+            && self.record.as_ref().is_some_and(|record| record.good.version != target.base)
+            && !self.has_tested(target.base)
+            && !target.suspects(good).overrides.is_empty();
+        is_ambiguous || target.includes(&attempt.suspects)
+    }
+
+    /// Whether an attempt is still of use when the settings have these `layers`. A failed override outlasts a change of
+    /// the prefix, so that no new instance starts on it.
+    pub(crate) fn matters(&self, attempt: &Attempt, layers: &Layers) -> bool {
+        let is_failed_override = !attempt.suspects.overrides.is_empty() && self.failure(attempt).is_some();
+        let base = if is_failed_override { attempt.suspects.base } else { layers.base };
+        !Layers { base, ..layers.clone() }.contradicts(&attempt.suspects)
+    }
+
+    /// Instances that have read the same settings at different revisions are shown with the one that the record has.
+    pub(crate) fn shared_revision(&self, layers: &Layers, read_at: u64) -> u64 {
+        let mut marks = self.record.iter().flat_map(|record| [record.latest, record.good]);
+        let Some(mark) = marks.find(|mark| mark.version == layers.base) else { return read_at };
+        layers.overrides.values().map(|version| version.written).fold(mark.revision, u64::max)
     }
 
     /// Where a new instance starts whose newest settings have these `layers`; `None` if it starts on those.

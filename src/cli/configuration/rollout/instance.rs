@@ -17,6 +17,8 @@ use crate::cli::configuration::exec::health::Condition;
 #[derive(Clone, Debug)]
 pub(crate) struct Settings<C> {
     pub(crate) revision: u64,
+    /// The revision at which the overrides were read. It differs only for the first settings of a new instance.
+    pub(crate) overrides_revision: u64,
     pub(crate) layers: Layers,
     pub(crate) content: C,
 }
@@ -37,6 +39,8 @@ pub(crate) struct Facts<'a, C> {
     pub(crate) board: Option<&'a Board>,
     /// `None` until the program has been started.
     pub(crate) program: Option<&'a Condition>,
+    /// Whether the program has had its signal, and has not been healthy since.
+    pub(crate) is_reloading: bool,
     pub(crate) has_turn: bool,
 }
 
@@ -55,6 +59,8 @@ pub(crate) enum Action {
     Force,
     /// Give it its last good settings again, because of this failure.
     GoBack(String),
+    /// Restart it, because its signal has not brought it back to health.
+    Restart,
     /// Exit like it.
     Exit,
 }
@@ -210,7 +216,7 @@ impl<C: Clone + PartialEq> Instance<C> {
 
         let (own, others): (Vec<_>, Vec<_>) = board
             .attempts()
-            .filter(|attempt| target.layers.includes(&attempt.suspects))
+            .filter(|attempt| board.holds_back(attempt, &target.layers, &self.good().layers))
             .partition(|attempt| self.is_own_open(attempt));
         let suspects = target.layers.suspects(&self.good().layers);
         if self.failed.is_some() || others.iter().any(|attempt| board.failure(attempt).is_some()) {
@@ -233,7 +239,9 @@ impl<C: Clone + PartialEq> Instance<C> {
         let is_ready = match facts.program {
             // An instance that is alone need not run outdated settings first.
             None => board.instances.len() == 1,
-            Some(Condition::Healthy) => facts.has_turn && self.fallback.is_none(),
+            Some(Condition::Healthy) => {
+                facts.has_turn && self.fallback.is_none() && !self.awaits_relief(board)
+            }
             // An attempt that is stuck does not make its correction wait.
             Some(Condition::Starting { is_passing, .. }) => {
                 facts.has_turn && self.fallback.is_some() && !is_passing
@@ -241,6 +249,15 @@ impl<C: Clone + PartialEq> Instance<C> {
             Some(Condition::Unhealthy { .. } | Condition::Exited { .. }) => false,
         };
         is_ready && matches!(gate, Gate::Open | Gate::Recorded)
+    }
+
+    /// Whether no other instance serves yet, but one is about to.
+    fn awaits_relief(&self, board: &Board) -> bool {
+        self.others(board).any(|other| other.phase == Phase::Starting) && !self.is_another_serving(board)
+    }
+
+    fn is_another_serving(&self, board: &Board) -> bool {
+        self.others(board).any(|other| matches!(other.phase, Phase::Healthy | Phase::Settling))
     }
 
     fn choose(&self, gate: Gate, proposes: bool, facts: &Facts<'_, C>) -> Action {
@@ -268,6 +285,7 @@ impl<C: Clone + PartialEq> Instance<C> {
             {
                 Action::Force
             }
+            Some(Condition::Unhealthy { .. }) if facts.is_reloading => Action::Restart,
             // The rollout has finished while the program was failing to start on the earlier settings.
             Some(Condition::Starting { has_passed: false, .. }) if is_open && self.is_outdated(facts) => {
                 Action::Force
@@ -287,12 +305,8 @@ impl<C: Clone + PartialEq> Instance<C> {
     }
 
     fn is_first(&self, target: &Settings<C>, board: &Board) -> bool {
-        let serving =
-            || self.others(board).filter(|other| matches!(other.phase, Phase::Healthy | Phase::Settling));
         let has_own_change = !target.layers.suspects(&self.good().layers).overrides.is_empty();
-        let is_tested =
-            serving().any(|other| other.phase == Phase::Healthy && other.loaded == target.layers.base);
-        serving().next().is_some() && (has_own_change || !is_tested)
+        self.is_another_serving(board) && (has_own_change || !board.has_tested(target.layers.base))
     }
 
     fn others<'a>(&self, board: &'a Board) -> impl Iterator<Item = &'a Presence> {
@@ -301,7 +315,7 @@ impl<C: Clone + PartialEq> Instance<C> {
 
     fn apply(&mut self, action: &Action, facts: &Facts<'_, C>) {
         match action {
-            Action::Keep | Action::Start | Action::Exit => return,
+            Action::Keep | Action::Start | Action::Restart | Action::Exit => return,
             Action::GoBack(why) => self.go_back(why),
             Action::Try { .. } | Action::Force => {
                 let target = facts.target.expect("an open gate should have a target").clone();
@@ -324,6 +338,10 @@ impl<C: Clone + PartialEq> Instance<C> {
     /// Returns the record as it should be, if that differs from the board's.
     fn record(&self, facts: &Facts<'_, C>, proposes: bool, is_proven: bool) -> Option<Record> {
         let (target, board) = Self::view(facts)?;
+        // Before any program has been healthy, no settings are known to be good.
+        if board.record.is_none() && !is_proven && self.fallback.is_none() {
+            return None;
+        }
         let mut record = board.record.clone().unwrap_or_else(|| {
             let good = if self.good().layers.base.is_empty() { target } else { self.good() };
             Record {
@@ -336,9 +354,9 @@ impl<C: Clone + PartialEq> Instance<C> {
         if record.latest.version != target.layers.base {
             record.latest = target.mark();
         }
-        record.attempts.retain(|attempt| {
-            attempt.revision > target.revision || !target.layers.contradicts(&attempt.suspects)
-        });
+        record
+            .attempts
+            .retain(|attempt| attempt.revision > target.revision || board.matters(attempt, &target.layers));
 
         let failure = self
             .failed
@@ -351,13 +369,18 @@ impl<C: Clone + PartialEq> Instance<C> {
             instance: self.name.clone(),
             suspects: target.layers.suspects(&self.good().layers),
             revision: target.revision,
-            good_revision: self.good().revision,
+            good_revision: self.good().overrides_revision,
             failure,
         };
         if attempt.failure.is_some() || proposes || is_trying_target {
             let is_same = |shown: &Attempt| Attempt { revision: shown.revision, ..attempt.clone() } == *shown;
             if !record.attempts.iter().any(is_same) {
-                record.attempts.retain(|shown| !self.is_own_open(shown));
+                // It takes over from an attempt at the same overrides with an earlier version of the prefix.
+                let is_replaced = |shown: &Attempt| {
+                    shown.suspects.base != attempt.suspects.base
+                        && shown.suspects.overrides == attempt.suspects.overrides
+                };
+                record.attempts.retain(|shown| !self.is_own_open(shown) && !is_replaced(shown));
                 record.attempts.push(attempt);
             }
         } else if self.fallback.is_none() {

@@ -55,8 +55,14 @@ pub(crate) async fn run(
             changed_at: program.time_of(source.changed_at()),
             board: link.board.as_ref().ok().filter(|_| is_started || Instant::now() < start_by),
             program: condition.as_ref(),
+            is_reloading: program.is_reloading(),
             has_turn: link.has_turn(),
         });
+        if let Phase::Unhealthy(why) = &phase
+            && link.presence.borrow().phase != phase
+        {
+            print_stderr(&format!("the program is unhealthy: {why}"));
+        }
         link.announce(Presence { problem: source.problem(), ..instance.presence(phase) });
         link.want_turn(wants_turn);
         if let Some(record) = record {
@@ -67,7 +73,7 @@ pub(crate) async fn run(
             source.approve(running).await;
         }
 
-        report(&action, running.revision);
+        report(&action, link.revision_of(running));
         let how = match action {
             Action::Exit => break,
             Action::Keep if is_started => {
@@ -87,10 +93,9 @@ pub(crate) async fn run(
                 }
                 continue;
             }
-            Action::Try { is_first } => Switch { is_voluntary: true, is_cautious: is_first },
-            Action::Start | Action::Force | Action::GoBack(_) => {
-                Switch { is_voluntary: false, is_cautious: false }
-            }
+            Action::Try { is_first } => Switch::InTurn { is_cautious: is_first },
+            Action::GoBack(_) => Switch::Back,
+            Action::Start | Action::Force | Action::Restart => Switch::Restart,
         };
         if !is_started {
             if let Err(failure) = program.start_first(&running.content, stop) {
@@ -106,8 +111,14 @@ pub(crate) async fn run(
     link.refresh();
     let target = source.target();
     let board = link.board.as_ref().ok();
-    let facts =
-        Facts { target: target.as_ref(), changed_at: Duration::ZERO, board, program: None, has_turn: false };
+    let facts = Facts {
+        target: target.as_ref(),
+        changed_at: Duration::ZERO,
+        board,
+        program: None,
+        is_reloading: false,
+        has_turn: false,
+    };
     let record = instance.leave(&facts, !is_started || program.is_passing());
     tokio::join!(program.shut_down(stop), link.leave(record)).0
 }
@@ -120,6 +131,9 @@ fn report(action: &Action, revision: u64) {
             print_stderr(&format!(
                 "taking the settings of revision {revision} at once, because the program is not healthy"
             ));
+        }
+        Action::Restart => {
+            print_stderr("restarting the program, because it has stayed unhealthy after its signal")
         }
         Action::GoBack(why) => {
             print_stderr(&format!("the change has failed: {why}; going back to revision {revision}"))
@@ -140,9 +154,13 @@ async fn first_settings(source: &Source, link: &Link<'_>) -> Result<Settings, Fa
         Ok(Some(good)) => {
             print_stderr(&format!(
                 "the rollout is unfinished or has stopped: the last good revision is {}",
-                good.revision
+                link.revision_of(&good)
             ));
             Ok(good)
+        }
+        Ok(None) if let Some(saved) = source.saved().await => {
+            print_stderr("the history no longer has the last good settings: starting from the mirror file");
+            Ok(saved)
         }
         Ok(None) => {
             print_stderr("the history no longer has the last good settings: starting on the newest");
@@ -302,6 +320,12 @@ impl<'a> Link<'a> {
             () = board => {}
             () = turn => {}
         }
+    }
+
+    /// The revision that `rollout status` shows for these settings.
+    fn revision_of(&self, settings: &Settings) -> u64 {
+        let Ok(board) = &self.board else { return settings.revision };
+        board.shared_revision(&settings.layers, settings.revision)
     }
 
     fn has_turn(&self) -> bool {

@@ -116,19 +116,12 @@ impl Board {
         format!("revision {revision} has failed on {}: {why}", attempt.instance)
     }
 
-    /// Instances that have read the same settings at different revisions are shown with the one that the record has.
-    fn shared_revision(&self, layers: &Layers, read_at: u64) -> u64 {
-        let mut marks = self.record.iter().flat_map(|record| [record.latest, record.good]);
-        let Some(mark) = marks.find(|mark| mark.version == layers.base) else { return read_at };
-        layers.overrides.values().map(|version| version.written).fold(mark.revision, u64::max)
-    }
-
     fn row(&self, presence: &Presence, present: &Layers, failed: &[(&Attempt, String)]) -> Row {
         let own =
             |prefix: &String| (prefix.clone(), present.overrides.get(prefix).copied().unwrap_or_default());
         let overrides: BTreeMap<String, Version> = presence.layers.overrides.keys().map(own).collect();
         let target = Layers { base: present.base, overrides };
-        let failure = failed.iter().find(|(attempt, _)| target.includes(&attempt.suspects));
+        let failure = failed.iter().find(|(attempt, _)| self.holds_back(attempt, &target, &presence.layers));
 
         let (state, reason) = match (&presence.phase, &presence.problem) {
             (Phase::Trying, _) => (Standing::Trying, ""),

@@ -121,8 +121,12 @@ impl World {
         if slot == 0 {
             layers.overrides.insert(CANARY.to_owned(), canary.map(version).unwrap_or_default());
         }
-        let revision = revision.unwrap_or(self.revision).max(overrides_revision.unwrap_or(self.revision));
-        Settings { revision, layers, content }
+        Settings {
+            revision: revision.unwrap_or(self.revision),
+            overrides_revision: overrides_revision.unwrap_or(self.revision),
+            layers,
+            content,
+        }
     }
 
     fn change(&mut self, change: impl FnOnce(&mut Content, u64)) {
@@ -254,6 +258,7 @@ impl World {
             changed_at: TICK * member.changed_at,
             board: Some(&member.board).filter(|_| sees_board),
             program: condition.as_ref(),
+            is_reloading: false,
             has_turn: self.queue.first() == Some(&member.id),
         });
         if is_connected {
@@ -277,9 +282,11 @@ impl World {
             Action::Keep => return true,
             Action::Exit => return false,
             Action::Try { is_first: true } => LIMITS.min_healthy,
-            Action::Try { is_first: false } | Action::Start | Action::Force | Action::GoBack(_) => {
-                Duration::ZERO
-            }
+            Action::Try { is_first: false }
+            | Action::Start
+            | Action::Force
+            | Action::GoBack(_)
+            | Action::Restart => Duration::ZERO,
         };
         let was_listed =
             member.program.as_mut().is_some_and(|program| std::mem::take(&mut program.is_listed));

@@ -14,11 +14,16 @@ const BOOTING: Condition = Condition::Starting { has_passed: false, is_passing: 
 fn settings(revision: u64, canary: Option<u64>, content: &'static str) -> Settings<&'static str> {
     let version = |written| Version { written, keys: 1 };
     let overrides = canary.map(|written| ("canary/".to_owned(), version(written))).into_iter().collect();
-    Settings {
-        revision: revision.max(canary.unwrap_or(0)),
-        layers: Layers { base: version(revision), overrides },
-        content,
-    }
+    let layers = Layers { base: version(revision), overrides };
+    let revision = revision.max(canary.unwrap_or(0));
+    Settings { revision, overrides_revision: revision, layers, content }
+}
+
+/// The same, with overrides that no other instance has.
+fn regional(at: usize, revision: u64, written: u64, content: &'static str) -> Settings<&'static str> {
+    let mut settings = settings(revision, Some(written), content);
+    settings.layers.overrides = [(format!("region-{at}/"), Version { written, keys: 1 })].into();
+    settings
 }
 
 fn unhealthy(since: Duration) -> Condition {
@@ -61,8 +66,14 @@ impl Scene {
         has_turn: bool,
     ) -> Decision {
         let board = Some(&self.board);
-        let facts =
-            Facts { target: Some(target), changed_at: 10 * SECOND, board, program: Some(program), has_turn };
+        let facts = Facts {
+            target: Some(target),
+            changed_at: 10 * SECOND,
+            board,
+            program: Some(program),
+            is_reloading: false,
+            has_turn,
+        };
         let decision = self.instances[at].step(&facts);
         self.board.instances.insert(at.to_string(), self.instances[at].presence(decision.phase.clone()));
         self.board.record = decision.record.clone().or(self.board.record.take());
@@ -191,8 +202,14 @@ fn a_lost_turn_stops_no_attempt_and_going_back_needs_no_cluster() {
     }
 
     let crashed = exited(true);
-    let cut_off =
-        Facts { target: None, changed_at: SECOND, board: None, program: Some(&crashed), has_turn: false };
+    let cut_off = Facts {
+        target: None,
+        changed_at: SECOND,
+        board: None,
+        program: Some(&crashed),
+        is_reloading: false,
+        has_turn: false,
+    };
     assert!(matches!(scene.instances[0].step(&cut_off).action, Action::GoBack(_)));
     scene.step(0, &bad, &Condition::Healthy, true);
     assert_eq!(scene.board.progress(&bad.layers).state, State::Stopped, "the failure is reported later");
@@ -209,6 +226,7 @@ fn an_instance_that_is_stopped_in_its_attempt_has_failed_unless_it_passes() {
             changed_at: SECOND,
             board: Some(&scene.board),
             program: None,
+            is_reloading: false,
             has_turn: false,
         };
         scene.board.record = scene.instances[0].leave(&facts, is_passing);
@@ -242,6 +260,59 @@ fn a_failed_override_holds_only_the_instances_that_have_it() {
 }
 
 #[test]
+fn a_failed_override_is_remembered_until_it_changes_or_succeeds() {
+    let mut scene = Scene::new(&[settings(1, Some(1), "old"), settings(1, None, "old")]);
+    scene.fail(0, &settings(1, Some(2), "needs a new key"));
+    scene.succeed(1, &settings(3, None, "new"));
+    let both = settings(3, Some(2), "has the new key");
+    assert_eq!(scene.board.origin(&both.layers).unwrap().overrides_revision, Some(1));
+
+    scene.succeed(0, &both);
+    assert_eq!(scene.board.origin(&both.layers), None);
+}
+
+#[test]
+fn an_instance_that_started_on_past_overrides_passes_their_revision_on() {
+    let mut scene = Scene::new(&[Settings { revision: 5, ..settings(1, Some(1), "old") }]);
+    let bad = settings(1, Some(6), "bad");
+    scene.fail(0, &bad);
+    assert_eq!(scene.board.origin(&bad.layers).unwrap().overrides_revision, Some(1));
+}
+
+#[test]
+fn a_change_of_the_prefix_and_of_all_overrides_stops_at_the_first_instance() {
+    let mut scene = Scene::new(&[0, 1, 2].map(|at| regional(at, 1, 1, "old")));
+    scene.fail(0, &regional(0, 2, 2, "bad"));
+    assert!(!scene.step(1, &regional(1, 2, 2, "bad"), &Condition::Healthy, false).wants_turn);
+    let mut present = regional(0, 2, 2, "").layers;
+    present.overrides.extend([1, 2].into_iter().flat_map(|at| regional(at, 2, 2, "").layers.overrides));
+    assert_eq!(scene.board.progress(&present).state, State::Stopped);
+
+    scene.succeed(1, &regional(1, 3, 3, "new"));
+    scene.fail(0, &regional(0, 3, 3, "bad"));
+    scene.succeed(2, &regional(2, 3, 3, "new"));
+}
+
+#[test]
+fn an_instance_that_started_from_its_file_does_not_blame_the_prefix_for_its_overrides() {
+    let from_file = Settings { layers: Layers::default(), ..settings(1, None, "old") };
+    let mut scene = Scene::new(&[settings(1, None, "old"), from_file]);
+    scene.fail(1, &settings(2, Some(2), "bad"));
+    scene.succeed(0, &settings(2, None, "new"));
+}
+
+#[test]
+fn settings_on_which_no_program_was_healthy_are_not_recorded_as_good() {
+    let first = settings(1, None, "sick");
+    let instance = Instance::new("0".to_owned(), "api-0".to_owned(), "app/".to_owned(), first.clone());
+    let mut scene = Scene { board: Board::default(), instances: vec![instance] };
+    for program in [BOOTING, unhealthy(SECOND)] {
+        assert_eq!(scene.step(0, &first, &program, false).record, None);
+    }
+    assert_eq!(scene.step(0, &settings(2, None, "new"), &unhealthy(SECOND), false).action, Action::Force);
+}
+
+#[test]
 fn a_change_that_an_override_hides_is_not_proven_by_its_instance() {
     let mut scene = Scene::new(&[settings(1, Some(1), "hidden"), settings(1, None, "old")]);
     let bad = settings(2, None, "bad");
@@ -260,6 +331,10 @@ fn a_program_that_cannot_start_on_outdated_settings_gets_the_newest() {
     assert_eq!(scene.step(1, &new, &exited(true), false).action, Action::Force);
 
     assert_eq!(scene.step(2, &new, &BOOTING, false).action, Action::Keep);
+    for _ in 0..2 {
+        assert_eq!(scene.step(0, &new, &Condition::Healthy, true).action, Action::Keep, "only it serves");
+    }
+    scene.step(1, &new, &Condition::Healthy, false);
     scene.succeed(0, &new);
     assert_eq!(scene.step(2, &new, &BOOTING, false).action, Action::Force);
 }
