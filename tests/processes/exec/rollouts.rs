@@ -237,7 +237,7 @@ async fn a_file_that_cannot_be_written_stops_the_rollout_but_not_the_program() {
     let folder = lab.dir.path().join("etc");
     fs::create_dir(&folder).unwrap();
     let program = "sh -c 'cat etc/app.env >>log; while [ -e log ]; do sleep 0.05; done'";
-    let flags = "--file etc/app.env --register services/a a --drain 100ms";
+    let flags = "--file etc/app.env --check true --register services/a a --drain 100ms";
     let _instance = lab.spawn("a", &format!("exec {QUICK} {flags} -- {program}"));
     lab.finishes_with(1).await;
     let listed = lab.client.get("services/a").await.unwrap().unwrap().revision();
