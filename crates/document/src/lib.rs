@@ -4,7 +4,8 @@
 //! [`read`] puts a [`Document`] together again. The server's validator, exports and the mirrors of both clients all go
 //! through these three, so they see the same document. `docs/decisions/documents.md` explains the design.
 //!
-//! The crate does no I/O, and validates nothing: it follows a [`Schema`] only to find out what untyped text stands for.
+//! The crate does no I/O, and validates nothing: it follows a [`Schema`] only to find out what untyped text stands for,
+//! and what it tells people about a key.
 
 #![forbid(unsafe_code)]
 
@@ -24,6 +25,7 @@ pub use flatten::{Leaf, Member, Node, Problem, flatten};
 pub use lograft_types::{Kind, ValueType};
 pub use merge::{Typed, overlay};
 pub use read::{Unreadable, read, read_indexed};
+pub use schema::describe::{Description, Names};
 pub use schema::{NullRule, Schema};
 pub use spelling::{Number, is_exact, is_index, is_typed};
 

@@ -1,8 +1,9 @@
 //! What a JSON Schema says about the types of a document's values.
 //!
 //! A schema becomes a graph of [`Part`]s, in which references are resolved, and which has only the keywords that tell
-//! types apart. [`place`] follows that graph along a document.
+//! types apart or are meant for people. [`place`] follows that graph along a document, and [`describe`] to one key.
 
+pub(crate) mod describe;
 mod part;
 pub(crate) mod place;
 

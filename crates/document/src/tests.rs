@@ -1,5 +1,6 @@
 //! Takes documents through [`flatten`], [`overlay`] and [`read`].
 
+mod descriptions;
 mod merging;
 mod round_trips;
 mod schemas;

@@ -1,4 +1,4 @@
-//! Reads the keywords of a schema that tell types apart.
+//! Reads the keywords of a schema that tell types apart, and those that describe a value to people.
 
 use std::collections::BTreeMap;
 use std::ptr;
@@ -27,9 +27,10 @@ const BOOLEAN: Types = 8;
 pub(super) const NULL: Types = 16;
 pub(super) const ARRAY: Types = 32;
 pub(super) const OBJECT: Types = 64;
+pub(super) const ANY_TYPE: Types = 127;
 
 /// Each type with its name, and the keywords that apply only to it.
-const TYPES: [(Types, &str, &[&str]); 7] = [
+pub(super) const TYPES: [(Types, &str, &[&str]); 7] = [
     (STRING, "string", &["minLength", "maxLength", "pattern", "format"]),
     (INTEGER, "integer", &[]),
     (
@@ -81,6 +82,51 @@ pub(super) struct Part {
     pub(super) unevaluated_properties: Option<usize>,
     pub(super) first_items: Vec<usize>,
     pub(super) other_items: Option<usize>,
+    /// `contains` and `unevaluatedItems`, which may apply to any item.
+    some_items: Vec<usize>,
+    pub(super) description: Option<Box<str>>,
+    pub(super) default: Option<Box<Value>>,
+    pub(super) is_write_only: bool,
+    /// Whether it, or a part that can be reached from it, is write-only.
+    pub(super) has_secret: bool,
+}
+
+impl Part {
+    /// The parts that may apply to the same value.
+    pub(super) fn in_place(&self) -> impl Iterator<Item = usize> {
+        let branches = self.condition.iter().flat_map(|[_, branches @ ..]| branches);
+        let dependents = self.dependents.iter().map(|(_, position)| position);
+        self.all.iter().chain(self.alternatives.iter().flatten()).chain(branches).chain(dependents).copied()
+    }
+
+    /// The parts that may apply to the member `name`, or to the item with that index.
+    pub(super) fn for_name(&self, name: &str) -> Vec<usize> {
+        let matching =
+            self.pattern_properties.iter().filter(|(pattern, _)| pattern.is_match(name) != Some(false));
+        let mut found: Vec<_> = self
+            .properties
+            .get(name)
+            .into_iter()
+            .chain(matching.map(|(_, position)| position))
+            .copied()
+            .collect();
+        if found.is_empty() {
+            found.extend(self.other_properties.or(self.unevaluated_properties));
+        }
+        if let Ok(index) = name.parse::<usize>() {
+            found.extend(self.first_items.get(index).copied().or(self.other_items));
+            found.extend(&self.some_items);
+        }
+        found
+    }
+
+    /// The parts that may apply to any member or item.
+    fn for_contents(&self) -> impl Iterator<Item = usize> {
+        let members =
+            self.properties.values().chain(self.pattern_properties.iter().map(|(_, position)| position));
+        let members = members.chain(&self.other_properties).chain(&self.unevaluated_properties);
+        members.chain(&self.first_items).chain(&self.other_items).chain(&self.some_items).copied()
+    }
 }
 
 /// A regular expression, which is compiled on its first use. Most are never needed.
@@ -124,9 +170,32 @@ pub(super) fn parse(mut root: Value) -> Result<Vec<Part>, Error> {
     graph.position(Source { schema: &root, resolver, draft });
     let mut parts = Vec::new();
     while let Some(source) = graph.sources.get(parts.len()).cloned() {
-        parts.push(graph.part(&source)?);
+        let schema = source.schema;
+        // People mean these even beside a reference, where the early drafts ignore them.
+        parts.push(Part {
+            description: schema["description"].as_str().map(Box::from),
+            default: schema.get("default").cloned().map(Box::new),
+            is_write_only: schema["writeOnly"] == true,
+            ..graph.part(&source)?
+        });
     }
+    mark_secrets(&mut parts);
     Ok(parts)
+}
+
+/// Sets [`Part::has_secret`].
+fn mark_secrets(parts: &mut [Part]) {
+    let mut users = vec![Vec::new(); parts.len()];
+    for (position, part) in parts.iter().enumerate() {
+        for inner in part.in_place().chain(part.for_contents()) {
+            users[inner].push(position);
+        }
+    }
+    let mut unmarked: Vec<_> = (0..parts.len()).filter(|position| parts[*position].is_write_only).collect();
+    while let Some(position) = unmarked.pop() {
+        parts[position].has_secret = true;
+        unmarked.append(&mut users[position]);
+    }
 }
 
 /// A schema with all that is needed to follow its references.
@@ -196,6 +265,11 @@ impl<'r> Graph<'r> {
         part.unevaluated_properties = schema.get("unevaluatedProperties").map(&mut inner);
         part.first_items = listed(first_items).map(&mut inner).collect();
         part.other_items = schema.get(other_items).map(&mut inner);
+        part.some_items = ["contains", "unevaluatedItems"]
+            .iter()
+            .filter_map(|keyword| schema.get(keyword))
+            .map(&mut inner)
+            .collect();
         Ok(part)
     }
 }

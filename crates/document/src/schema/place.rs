@@ -16,10 +16,10 @@ const MAX_STEPS: usize = 1 << 14;
 /// One place in a document.
 pub(crate) struct Place<'s> {
     parts: &'s [Part],
-    rule: Rule<'s>,
+    pub(super) rule: Rule<'s>,
 }
 
-enum Rule<'s> {
+pub(super) enum Rule<'s> {
     /// The keywords of a part, without the parts that apply in its place.
     Own(&'s Part),
     All(Vec<Rule<'s>>),
@@ -31,7 +31,7 @@ const NOTHING: Rule<'_> = Rule::Any(Vec::new());
 
 impl<'s> Rule<'s> {
     /// Whether the rule holds, given which of its parts do.
-    fn holds(&self, test: &mut dyn FnMut(&'s Part) -> bool) -> bool {
+    pub(super) fn holds(&self, test: &mut dyn FnMut(&'s Part) -> bool) -> bool {
         match self {
             Self::Own(part) => test(part),
             Self::All(rules) => rules.iter().all(|rule| rule.holds(test)),
@@ -39,14 +39,14 @@ impl<'s> Rule<'s> {
         }
     }
 
-    fn named(&self) -> Types {
+    pub(super) fn named(&self) -> Types {
         match self {
             Self::Own(part) => part.named,
             Self::All(rules) | Self::Any(rules) => rules.iter().fold(0, |types, rule| types | rule.named()),
         }
     }
 
-    fn admits(&self, value: &Value) -> bool {
+    pub(super) fn admits(&self, value: &Value) -> bool {
         let is_equal =
             |choice: &Value| choice == value || value.is_number() && choice.as_f64() == value.as_f64();
         self.holds(&mut |part| {
@@ -64,7 +64,7 @@ impl<'s> Rule<'s> {
         })
     }
 
-    fn admits_type(&self, wanted: Types) -> bool {
+    pub(super) fn admits_type(&self, wanted: Types) -> bool {
         self.holds(&mut |part| part.refused & wanted == 0)
     }
 }
