@@ -58,7 +58,7 @@ pub use nested::check_folder;
 pub use notices::{Notice, Notices};
 pub use plan::{Action, Change, Plan};
 pub use report::{Counts, Report};
-pub use store::{Cluster, Store, StoreError};
+pub use store::{Cluster, Listing, Store, StoreError, Stored, list};
 
 /// Quotes a key for a message, and shortens a long one.
 pub fn quote_key(key: &[u8]) -> String {

@@ -83,12 +83,14 @@ impl Cluster {
 
 /// A key in the store.
 #[derive(Clone, Debug)]
-pub(crate) struct Stored {
-    pub(crate) key: Bytes,
-    pub(crate) value: Bytes,
+pub struct Stored {
+    /// The key.
+    pub key: Bytes,
+    /// Its value, unless only keys were listed.
+    pub value: Bytes,
     pub(crate) value_type: ValueType,
     /// Its `mod_revision`.
-    pub(crate) revision: u64,
+    pub revision: u64,
     /// Whether it has a lease or a TTL.
     pub(crate) is_leased: bool,
 }
@@ -135,14 +137,16 @@ pub(crate) fn get_each<S: Store>(
 pub(crate) const CONCURRENT_READS: usize = 32;
 
 /// Whether a listing has the values.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Listing {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Listing {
+    /// It has them.
     Pairs,
+    /// It has only the keys and their metadata.
     Keys,
 }
 
 /// Lists the keys with a prefix in order, all at one revision; 0 is the present one.
-pub(crate) fn list<'a, S: Store>(
+pub fn list<'a, S: Store>(
     store: &'a S,
     prefix: &[u8],
     revision: u64,

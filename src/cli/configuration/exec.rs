@@ -16,12 +16,13 @@ use std::time::Duration;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args};
 use lograft_client::Client;
+use lograft_rollout::parse_name;
 use rustix::process::Signal;
 use tokio::time::timeout;
 
 use super::formats::FileFormat;
 use super::formats::variables::parse_prefix;
-use super::rollout::{member, parse_name};
+use super::rollout::member;
 use crate::cli::args::{ClientArgs, parse_timeout};
 use crate::cli::coordinate::register::ListingArgs;
 use crate::cli::coordinate::supervised::{LAST_REQUEST, exit_like, signals};

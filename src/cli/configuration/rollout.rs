@@ -1,13 +1,10 @@
 //! Rollouts, in which the instances of `exec --rollout` take each change in turns, and `lograft rollout`.
 //!
-//! There is no coordinator, and the server knows nothing of this. `board` is what the instances share, `instance` makes
-//! their decisions, `member` carries them out, and `progress` sums up the board. `docs/decisions/rollouts.md` has the
-//! reasons for the rules.
+//! There is no coordinator. [`lograft_rollout`] has what the instances share, `instance` makes their decisions, and
+//! `member` carries them out. `docs/decisions/rollouts.md` has the reasons for the rules.
 
-pub(super) mod board;
 pub(super) mod instance;
 pub(super) mod member;
-mod progress;
 #[cfg(test)]
 mod simulation;
 #[cfg(test)]
@@ -16,8 +13,10 @@ mod tests;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use futures_util::future::try_join_all;
-use lograft_client::{Client, Error};
+use lograft_client::Error;
+use lograft_rollout::board::Keys;
+use lograft_rollout::progress::{Progress, State};
+use lograft_rollout::{parse_name, read_board, read_progress};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
@@ -26,8 +25,6 @@ use crate::cli::exit::Failure;
 use crate::cli::render::{columns, line};
 use crate::cli::subcommands::{self, POLL_INTERVAL, client, run};
 use crate::cli::terminal::output::{self, visible};
-use board::{Board, Keys, Layers, Version};
-use progress::{Progress, State};
 
 #[derive(Debug, Subcommand)]
 pub enum RolloutCommand {
@@ -77,49 +74,12 @@ pub struct StatusArgs {
     rollout: RolloutArgs,
 }
 
-/// Parses the name of a rollout. With a slash, the keys of one could lie among those of another.
-pub(super) fn parse_name(text: &str) -> Result<String, &'static str> {
-    if text.is_empty() || text.contains('/') {
-        return Err("expected a name without a slash, such as prod-api");
-    }
-    Ok(text.to_owned())
-}
-
 /// Runs `lograft rollout`.
 pub fn run_subcommand(subcommand: &RolloutCommand) -> Result<(), Failure> {
     match subcommand {
         RolloutCommand::Status(args) => run(status(args), "interrupted"),
         RolloutCommand::Retry(args) => run(retry(args), subcommands::INTERRUPTED_WRITE),
     }
-}
-
-async fn read_board(client: &Client, name: &str) -> Result<Board, Error> {
-    let keys = Keys::new(name);
-    let board = Board::parse(&keys, client.list(&keys.folder).await?.iter()).map_err(Error::Decode)?;
-    if board.prefix().is_none() {
-        return Err(Error::Invalid(
-            format!("there is no rollout {name:?}: `lograft exec --rollout` creates it").into(),
-        ));
-    }
-    Ok(board)
-}
-
-async fn read_version(client: &Client, prefix: &str) -> Result<Version, Error> {
-    let mut version = Version::default();
-    for entry in client.list(prefix).keys_only().await? {
-        version.add(&entry);
-    }
-    Ok(version)
-}
-
-/// The settings are read last, so that a change which the instances have not noticed yet counts as unfinished.
-async fn read_progress(client: &Client, name: &str) -> Result<Progress, Error> {
-    let board = read_board(client, name).await?;
-    let overrides = board.overrides().into_iter();
-    let overrides = overrides.map(async |prefix| Ok((prefix.clone(), read_version(client, prefix).await?)));
-    let (base, overrides) =
-        tokio::try_join!(read_version(client, board.prefix().unwrap_or_default()), try_join_all(overrides))?;
-    Ok(board.progress(&Layers { base, overrides: overrides.into_iter().collect() }))
 }
 
 async fn status(args: &StatusArgs) -> Result<(), Failure> {
@@ -129,11 +89,11 @@ async fn status(args: &StatusArgs) -> Result<(), Failure> {
     let is_over = || !args.wait || args.timeout.is_some_and(|timeout| begun.elapsed() >= timeout);
 
     let mut waiting = subcommands::Progress::default();
-    let mut progress = read_progress(&client, name).await?;
+    let mut progress = read_progress(client.raw(), name).await?;
     while progress.state == State::Running && !is_over() {
         waiting.report(&progress.reason);
         sleep(POLL_INTERVAL).await;
-        match read_progress(&client, name).await {
+        match read_progress(client.raw(), name).await {
             Ok(read) => progress = read,
             Err(error) if error.is_transient() => progress.reason = error.to_string(),
             Err(error) => return Err(error.into()),
@@ -154,12 +114,7 @@ fn render(format: Format, progress: &Progress) -> String {
     if format == Format::Json {
         return line(progress);
     }
-    let state = match progress.state {
-        State::Running => "running",
-        State::Finished => "finished",
-        State::Stopped => "stopped",
-    };
-    let mut text = format!("{state}: {}\n", visible(&progress.reason, ""));
+    let mut text = format!("{}: {}\n", progress.state.name(), visible(&progress.reason, ""));
     if let Some(revision) = progress.good_revision.filter(|_| progress.state != State::Finished) {
         text += &format!("last good revision: {revision}\n");
     }
@@ -176,7 +131,7 @@ fn render(format: Format, progress: &Progress) -> String {
 async fn retry(args: &RolloutArgs) -> Result<(), Failure> {
     let client = client(&args.client)?;
     let is_retried = loop {
-        let board = read_board(&client, &args.name).await?;
+        let board = read_board(client.raw(), &args.name).await?;
         let Some(record) = board.retried() else { break false };
         match client
             .set(Keys::new(&args.name).record(), member::json(&record))

@@ -2,13 +2,13 @@
 
 use lograft_client::{Approval, Client, Error, Mirror, MirrorRequest, Snapshot};
 use lograft_import::quote_key;
+use lograft_rollout::board::{Layers, Origin, Problem};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::ExecArgs;
 pub(crate) use super::delivery::{Delivery, Target};
-use crate::cli::configuration::rollout::board::{Layers, Origin, Problem};
 use crate::cli::configuration::rollout::instance;
 use crate::cli::exit::{Failure, print_stderr};
 use crate::cli::read_write::watch::mirror::{QUIET_PERIOD, wait_out_burst};
@@ -35,7 +35,8 @@ impl Reader {
     }
 
     fn read(&self, snapshot: Snapshot) -> Result<Settings, Problem> {
-        let stored = snapshot.stored().map(|stored| Layers::new(&self.prefix, &self.overrides, stored));
+        let stored = snapshot.stored().map(|stored| stored.map(|entry| (entry.key(), entry.revision())));
+        let stored = stored.map(|stored| Layers::new(&self.prefix, &self.overrides, stored));
         // Overrides alone are not the settings. A state from the file had keys of its own when it was approved.
         let is_empty = stored.as_ref().map_or(snapshot.is_empty(), |layers| layers.base.is_empty());
         let layers = stored.unwrap_or_default();

@@ -10,7 +10,8 @@
 
 use std::time::Duration;
 
-use super::board::{Attempt, Board, Layers, Mark, Phase, Presence, Record, Version};
+use lograft_rollout::board::{Attempt, Board, Layers, Mark, Phase, Presence, Record, Version};
+
 use crate::cli::configuration::exec::health::Condition;
 
 /// The settings of one instance. `content` is what its program gets.

@@ -7,11 +7,11 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use lograft_client::{Client, Error, Lock, Mirror, Registration, key};
+use lograft_rollout::board::{Board, Keys, Layers, Phase, Presence, Record, Version};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::board::{Board, Keys, Layers, Phase, Presence, Record, Version};
 use super::instance::{Action, Decision, Facts, Instance};
 use crate::cli::configuration::exec::program::{Event, Program, RETRY_PAUSE, Switch, persist};
 use crate::cli::configuration::exec::source::{Settings, Source, Target};
@@ -295,8 +295,8 @@ impl<'a> Link<'a> {
         if self.parsed.replace(snapshot.revision()) == Some(snapshot.revision()) {
             return;
         }
-        let board =
-            Board::parse(&self.keys, snapshot.iter()).and_then(|board| board.for_prefix(&self.args.prefix));
+        let pairs = snapshot.iter().map(|entry| (entry.key(), entry.value(), entry.revision()));
+        let board = Board::parse(&self.keys, pairs).and_then(|board| board.for_prefix(&self.args.prefix));
         if let (Ok(_), Err(why), true) = (&self.board, &board, self.presence.borrow().revision > 0) {
             print_stderr(&format!("the rollout is paused: {why}"));
         }

@@ -6,12 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use lograft_rollout::board::{Board, Layers, Phase, Record, Version};
+use lograft_rollout::progress::State;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use super::board::{Board, Layers, Phase, Record, Version};
 use super::instance::{Action, Facts, Instance, Settings};
-use super::progress::State;
 use crate::cli::configuration::exec::health::{Condition, Health, Limits};
 
 const TICK: Duration = Duration::from_millis(500);

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use super::board::{Board, Layers, Origin, Phase, Problem, Version};
+use lograft_rollout::board::{Board, Layers, Origin, Phase, Problem, Version};
+use lograft_rollout::progress::{Standing, State};
+
 use super::instance::{Action, Decision, Facts, Instance, Settings};
-use super::progress::{Standing, State};
 use crate::cli::configuration::exec::health::{Condition, Health, Limits};
 
 const SECOND: Duration = Duration::from_secs(1);

@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
-use super::board::{Attempt, Board, Layers, Phase, Presence, Version};
+use crate::board::{Attempt, Board, Layers, Phase, Presence, Version};
 
+/// Where a rollout stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum State {
+pub enum State {
     /// Some instances are still to take the newest settings.
     Running,
     /// All instances are healthy on the newest settings.
@@ -17,32 +18,53 @@ pub(super) enum State {
     Stopped,
 }
 
-#[derive(Debug, Serialize)]
-pub(super) struct Progress {
-    pub(super) state: State,
-    /// What it is waiting for, or why it has stopped.
-    pub(super) reason: String,
-    pub(super) good_revision: Option<u64>,
-    pub(super) instances: Vec<Row>,
+impl State {
+    /// The word for it.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Running => "running",
+            Self::Finished => "finished",
+            Self::Stopped => "stopped",
+        }
+    }
 }
 
+/// How far a rollout has come.
 #[derive(Debug, Serialize)]
-pub(super) struct Row {
-    pub(super) name: String,
+pub struct Progress {
+    /// Where it stands.
+    pub state: State,
+    /// What it is waiting for, or why it has stopped.
+    pub reason: String,
+    /// The last revision on which all instances were healthy.
+    pub good_revision: Option<u64>,
+    /// In the order of their names.
+    pub instances: Vec<Row>,
+}
+
+/// One instance.
+#[derive(Debug, Serialize)]
+pub struct Row {
+    /// Its name.
+    pub name: String,
     /// The revision of the settings that it runs; 0 before its start.
-    pub(super) revision: u64,
-    pub(super) state: Standing,
+    pub revision: u64,
+    /// Where it stands.
+    pub state: Standing,
+    /// Why it is held or unhealthy.
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(super) reason: String,
+    pub reason: String,
 }
 
 /// Where one instance stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Standing {
+pub enum Standing {
     /// It is healthy on the newest settings.
     Current,
+    /// Its program has not been healthy for long enough yet.
     Starting,
+    /// It takes a change in its turn.
     Trying,
     /// It is still to take the newest settings.
     Waiting,
@@ -53,7 +75,8 @@ pub(super) enum Standing {
 }
 
 impl Standing {
-    pub(super) const fn name(self) -> &'static str {
+    /// The word for it.
+    pub const fn name(self) -> &'static str {
         match self {
             Self::Current => "current",
             Self::Starting => "starting",
@@ -67,13 +90,13 @@ impl Standing {
 
 impl Board {
     /// The prefix of the settings; `None` if there is no such rollout.
-    pub(super) fn prefix(&self) -> Option<&str> {
+    pub(crate) fn prefix(&self) -> Option<&str> {
         let announced = self.instances.values().next().map(|presence| &presence.prefix);
         announced.or(self.record.as_ref().map(|record| &record.prefix)).map(String::as_str)
     }
 
     /// The prefixes of all overrides that the board names.
-    pub(super) fn overrides(&self) -> BTreeSet<&String> {
+    pub(crate) fn overrides(&self) -> BTreeSet<&String> {
         let layers = self.instances.values().map(|presence| &presence.layers);
         layers
             .chain(self.attempts().map(|attempt| &attempt.suspects))
@@ -81,8 +104,8 @@ impl Board {
             .collect()
     }
 
-    /// `present` has the versions of the prefix and of all [overrides](Self::overrides).
-    pub(super) fn progress(&self, present: &Layers) -> Progress {
+    /// `present` has the versions of the prefix and of all overrides that the board names.
+    pub fn progress(&self, present: &Layers) -> Progress {
         let failed: Vec<_> = self
             .attempts()
             .filter(|attempt| present.includes(&attempt.suspects))
