@@ -14,10 +14,11 @@ use std::{env, fs};
 use prost::Message as _;
 use protox::prost_reflect::{DescriptorPool, FieldDescriptor, Kind, MessageDescriptor, OneofDescriptor};
 
-const PROTOS: [&str; 6] = [
+const PROTOS: [&str; 7] = [
     "lograft/v1/kv.proto",
     "lograft/v1/history.proto",
     "lograft/v1/import.proto",
+    "lograft/v1/settings.proto",
     "lograft/v1/lease.proto",
     "lograft/v1/cluster.proto",
     "lograft/v1/auth.proto",
@@ -28,11 +29,12 @@ const ETCD_PROTOS: [&str; 5] =
 const PACKAGE: &str = "lograft.v1.";
 
 /// The requests that are accepted as HTTP bodies. Only these and their nested messages get deserializers.
-const BODIES: [&str; 7] = [
+const BODIES: [&str; 8] = [
     "TxnRequest",
     "ApplyRequest",
     "ImportRequest",
     "CopyRequest",
+    "DescribeRequest",
     "LoginRequest",
     "ChangeAuthRequest",
     "MemberChangeRequest",
@@ -52,12 +54,14 @@ const OMITTED_IF_DEFAULT: Fields = &[
         "WatchResponse",
         &["coalesced", "restart", "fragment", "lineage_id", "more_prefixes", "ancestors", "schemas_digest"],
     ),
-    ("Event", &["cause"]),
+    ("Event", &["cause", "user", "message"]),
     ("Change", &["cause", "message"]),
     ("SchemaChange", &["json_compacted"]),
     ("Schema", &["overrides"]),
     ("ChangesResponse", &["next_page_token", "compacted_through"]),
-    ("KeyVersion", &["lease", "value_compacted", "type"]),
+    ("KeyVersion", &["lease", "value_compacted", "type", "value_masked"]),
+    ("Description", &["description", "types", "choices", "default_json"]),
+    ("DescribeResponse", &["more_names"]),
     ("UndoKey", &["deadline_lost", "schema"]),
     ("TimeToLiveResponse", &["more"]),
     ("ListedTtl", &["lease"]),
@@ -246,11 +250,9 @@ fn write_field(field: &FieldDescriptor) -> String {
         let write = format!(
             r#"write_text_or_bytes(object, ("{name}", &self.r#{name}), ("{name}64", &self.{name}_bytes))?;"#
         );
-        // A value that was dropped from history must not look like an empty one.
-        let write = match sibling(&format!("{name}_compacted")) {
-            Some(flag) => format!("if !self.{} {{ {write} }}", flag.name()),
-            None => write,
-        };
+        // A value that was dropped from history must not look like an empty one, and a masked one must not appear.
+        let flags = ["compacted", "masked"].into_iter().filter_map(|flag| sibling(&format!("{name}_{flag}")));
+        let write = flags.fold(write, |write, flag| format!("if !self.{} {{ {write} }}", flag.name()));
         let is_stored = is_in(STORED_VALUES, field);
         return if is_stored { format!("if values == Values::Shown {{ {write} }}") } else { write };
     }

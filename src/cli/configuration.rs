@@ -7,4 +7,5 @@ pub mod history;
 pub mod import;
 pub mod rollout;
 pub mod schema;
+pub mod secrets;
 pub mod undo;

@@ -88,7 +88,7 @@ pub fn txn(format: Format, answer: v1::TxnResponse) -> Vec<u8> {
 }
 
 /// Renders a Watch response; empty if it has no events. JSON output also includes restarts and the end of a diff.
-pub fn watch(format: Format, response: v1::WatchResponse) -> Vec<u8> {
+pub fn watch(format: Format, response: v1::WatchResponse, with_authors: bool) -> Vec<u8> {
     use v1::event::Type;
     let is_notable = response.restart || response.coalesced && format == Format::Json;
     if response.events.is_empty() && !is_notable {
@@ -98,11 +98,18 @@ pub fn watch(format: Format, response: v1::WatchResponse) -> Vec<u8> {
     match format {
         Format::Json => line(&response).into(),
         Format::Simple => {
-            let lines = response.events.iter().flat_map(|event| match event.r#type() {
-                Type::Set => [b"SET\n", &*pair(Some(&kv(event))), &*pair(event.prev_kv.as_ref())].concat(),
-                Type::Delete => {
-                    [b"DELETE\n", kv(event).raw_key(), b"\n", &*pair(event.prev_kv.as_ref())].concat()
+            let lines = response.events.iter().flat_map(|event| {
+                let mut head = event.r#type().as_str_name().to_owned();
+                for (mark, text) in [(" by ", &event.user), (": ", &event.message)] {
+                    if !text.is_empty() {
+                        head.extend([mark, &visible(text, "")]);
+                    }
                 }
+                let changed = match event.r#type() {
+                    Type::Set => pair(Some(&kv(event))),
+                    Type::Delete => [kv(event).raw_key(), b"\n"].concat(),
+                };
+                [head.as_bytes(), b"\n", &changed, &pair(event.prev_kv.as_ref())].concat()
             });
             lines.collect()
         }
@@ -114,9 +121,19 @@ pub fn watch(format: Format, response: v1::WatchResponse) -> Vec<u8> {
                     v1::DeleteCause::Deleted | v1::DeleteCause::CauseUnknown => event.r#type().as_str_name(),
                 };
                 let kv = kv(event);
-                [kind.to_owned(), cell(kv.raw_key()), value_cell(kv.raw_value()), kv.mod_revision.to_string()]
+                let mut row = vec![
+                    kind.to_owned(),
+                    cell(kv.raw_key()),
+                    value_cell(kv.raw_value()),
+                    kv.mod_revision.to_string(),
+                ];
+                if with_authors {
+                    row.extend([visible(&event.user, ""), visible(&event.message, "")]);
+                }
+                row
             });
-            table(&["EVENT", "KEY", "VALUE", "REVISION"], rows).into()
+            let head = ["EVENT", "KEY", "VALUE", "REVISION", "USER", "MESSAGE"];
+            table(&head[..if with_authors { 6 } else { 4 }], rows).into()
         }
     }
 }

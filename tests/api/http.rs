@@ -21,6 +21,8 @@ fn route(call: &Call) -> &'static str {
         "Kv/Apply" => "POST /v1/apply",
         "Import/Files" => "POST /v1/import",
         "Import/Copy" => "POST /v1/copy",
+        "Settings/Describe" => "POST /v1/describe",
+        "Settings/Rollout" => "GET /v1/rollout",
         "Kv/Schemas" => "GET /v1/schemas",
         "Kv/Watch" => "GET /v1/watch",
         "Kv/Tree" => "GET /v1/tree",
@@ -65,7 +67,15 @@ fn route(call: &Call) -> &'static str {
 
 pub(crate) fn has_json_body(call: &Call) -> bool {
     call.name.starts_with("Import/")
-        || matches!(call.name, "Kv/Txn" | "Kv/Apply" | "Cluster/MemberChange" | "Auth/Change" | "Auth/Login")
+        || matches!(
+            call.name,
+            "Kv/Txn"
+                | "Kv/Apply"
+                | "Settings/Describe"
+                | "Cluster/MemberChange"
+                | "Auth/Change"
+                | "Auth/Login"
+        )
 }
 
 /// Encodes a request.

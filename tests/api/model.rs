@@ -102,7 +102,13 @@ impl Model {
                 ),
             };
             let cause = if r#type == v1::event::Type::Delete { v1::DeleteCause::Deleted.into() } else { 0 };
-            v1::Event { r#type: r#type.into(), kv: Some(kv), prev_kv: earlier.keys.get(key).cloned(), cause }
+            v1::Event {
+                r#type: r#type.into(),
+                kv: Some(kv),
+                prev_kv: earlier.keys.get(key).cloned(),
+                cause,
+                ..Default::default()
+            }
         };
         self.changed.iter().map(event).collect()
     }

@@ -30,7 +30,7 @@ const ALL: Permissions = (1 << 7) - 1;
 
 /// The fields of a role for each permission, in the order of their bits.
 const ROLE_FIELDS: [&str; 7] = [
-    "keys{prefix:'k' read:true}",
+    "keys{prefix:'k' read:true} keys{prefix:'rollouts/' read:true}",
     "keys{prefix:'k' write:true}",
     "keys{prefix:'other' read:true write:true} keys{prefix:'k/a' read:true write:true}",
     "lease:true",
@@ -130,7 +130,14 @@ pub(crate) fn cases(position: &str) -> Vec<Case> {
     let ranges = [&RANGES[..], &["key:'k/key'"]].concat();
     let position = format!("position:'{position}'");
     let starts = ["", "from_revision:1", "from_revision:1000000", "initial:true", &position];
-    let options = ["prev_kv:true", "no_set:true", "no_delete:true", "progress:true", "no_coalesce:true"];
+    let options = [
+        "prev_kv:true",
+        "no_set:true",
+        "no_delete:true",
+        "progress:true",
+        "no_coalesce:true",
+        "authors:true",
+    ];
     let watches = [product(&[&ranges, &starts]), product(&[&ranges[..1], &options])].concat();
     cases.extend(watches.iter().map(|watch| case("Kv/Watch", watch, READS)));
     let pages = ["", "start:'k/a' limit:1", "start_after:'k/x' reverse:true"];
@@ -144,6 +151,7 @@ pub(crate) fn cases(position: &str) -> Vec<Case> {
     cases.push(case("Kv/Watch", "prefix:'other' more_prefixes:'k/'", &[READ, OTHER_KEYS]));
     cases.extend(apply_cases());
     cases.extend(import_cases());
+    cases.extend(settings_cases());
     cases.extend(history_cases());
     cases.extend(lease_cases());
     cases.extend(etcd::cases());
@@ -293,6 +301,15 @@ fn import_cases() -> Vec<Case> {
         outdated(import("if_plan:'other'", READS)),
         copy("delete_source:true prune:true exclude:'b' permanent:true yes:true message:'why'"),
         outdated(copy("keep_ttls:true if_plan:'other'")),
+    ]
+}
+
+fn settings_cases() -> Vec<Case> {
+    let rollout = case("Settings/Rollout", "name:'none'", READS);
+    vec![
+        case("Settings/Describe", "keys{key:'k/key' type:'text' revision:3} secrets_only:true", READS),
+        case("Settings/Describe", "keys{key:'other'} prefix:'k/' serializable:true", &[READ, OTHER_KEYS]),
+        Case { permitted: Code::InvalidArgument, ..rollout },
     ]
 }
 

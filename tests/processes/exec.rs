@@ -1,5 +1,6 @@
 //! `lograft exec` without a rollout: what the program gets, and what leaves it running.
 
+mod masks;
 mod rollouts;
 
 use std::fs::{self, File};

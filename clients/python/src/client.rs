@@ -400,6 +400,7 @@ impl Client {
         from_revision: Option<Number>,
         resume: Option<&Bound<'_, PyAny>>,
         exact: bool,
+        authors: bool,
     ) -> PyResult<Call> {
         at_most_one("from_revision and resume", &[from_revision.is_some(), resume.is_some()])?;
         let session = self.session(py)?;
@@ -418,6 +419,9 @@ impl Client {
         }
         if exact {
             watch = watch.exact();
+        }
+        if authors {
+            watch = watch.authors();
         }
         Ok(Call::start(session.runtime, async move {
             let watch = watch.start().await?;

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::future::pending;
 
 use futures_util::FutureExt;
-use lograft_client::{Change, DeleteCause, Error, Mirror, Watch};
+use lograft_client::{Author, Change, DeleteCause, Error, Mirror, Watch};
 use pyo3::prelude::*;
 use tokio::sync::watch;
 
@@ -22,27 +22,51 @@ const MIRROR_CLOSED: &str = "the mirror is closed";
 #[derive(IntoPyObject)]
 enum Item {
     /// The fields of `lograft.Change`, and the position after it.
-    Change(Vec<u8>, &'static str, u64, Option<Row>, Option<&'static str>, Option<String>),
+    Change(
+        Vec<u8>,
+        &'static str,
+        u64,
+        Option<Row>,
+        Option<&'static str>,
+        [Option<String>; 2],
+        Option<String>,
+    ),
     Snapshot(Snapshot),
 }
 
 impl Item {
-    fn change(change: Change, position: Option<String>) -> Self {
+    fn change(change: Change, author: &Author, position: Option<String>) -> Self {
+        let author = [author.user.clone(), author.message.clone()];
         match change {
-            Change::Set(entry) => {
-                Self::Change(entry.key().into(), "set", entry.revision(), Some(Row(entry)), None, position)
-            }
-            Change::Delete { key, revision, cause } => {
-                Self::Change(key.into(), "delete", revision, None, cause.map(DeleteCause::name), position)
-            }
-            Change::Reset => Self::Change(Vec::new(), "reset", 0, None, None, position),
+            Change::Set(entry) => Self::Change(
+                entry.key().into(),
+                "set",
+                entry.revision(),
+                Some(Row(entry)),
+                None,
+                author,
+                position,
+            ),
+            Change::Delete { key, revision, cause } => Self::Change(
+                key.into(),
+                "delete",
+                revision,
+                None,
+                cause.map(DeleteCause::name),
+                author,
+                position,
+            ),
+            Change::Reset => Self::Change(Vec::new(), "reset", 0, None, None, author, position),
         }
     }
 
     /// Estimates the memory that the item takes in a buffer.
     fn bytes(&self) -> usize {
         let data = match self {
-            Self::Change(key, _, _, row, ..) => key.len() + row.as_ref().map_or(0, |row| row.0.value().len()),
+            Self::Change(key, _, _, row, _, author, _) => {
+                let texts: usize = author.iter().flatten().map(String::len).sum();
+                key.len() + row.as_ref().map_or(0, |row| row.0.value().len()) + texts
+            }
             Self::Snapshot(_) => 0,
         };
         size_of::<Self>() + data
@@ -86,7 +110,8 @@ impl State {
 async fn read_ahead(mut watch: Watch, state: watch::Sender<State>) {
     let mut bytes = 0;
     while let Some(change) = watch.next().await {
-        let item = change.map(|change| Item::change(change, watch.position().map(ToString::to_string)));
+        let item = change
+            .map(|change| Item::change(change, watch.author(), watch.position().map(ToString::to_string)));
         bytes += item.as_ref().map_or(0, Item::bytes);
         let should_pause = item.is_err() || bytes >= READ_AHEAD_BYTES;
         state.send_modify(|state| {

@@ -149,3 +149,14 @@ def test_a_mirror_waits_for_a_revision(client):
     waiter = in_thread(mirror.wait_for, revision + 1)
     mirror.close()
     assert isinstance(waiter.exception(TIMEOUT), lograft.InvalidArgumentError)
+
+
+def test_a_watch_has_the_message_of_a_change_only_if_it_asks(client):
+    with client.watch("k", authors=True) as asking, client.watch("k") as plain:
+        client.set("k", "v", message="for the sale")
+        client.delete("k")
+        assert [(change.user, change.message) for change in islice(asking, 2)] == [
+            (None, "for the sale"),
+            (None, None),
+        ]
+        assert next(plain).message is None

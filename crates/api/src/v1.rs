@@ -13,6 +13,7 @@ mod kv;
 mod lease;
 mod samples;
 mod schema;
+mod settings;
 mod top;
 mod txn;
 mod watch;

@@ -106,12 +106,12 @@ impl Error {
         matches!(self, Self::Invalid(_) | Self::Denied(_) | Self::Rejected(_))
     }
 
-    /// Explains that a node of 0.6 does not know a method.
+    /// Explains that an older node does not know a method.
     pub(crate) fn for_new_method(self) -> Self {
         if self.reason() != Some(Reason::UnknownMethod) {
             return self;
         }
-        let why = "the node runs a release before 0.7: upgrade the cluster, and see `lograft upgrade`";
+        let why = "the node runs an older release: upgrade the cluster, and see `lograft upgrade`";
         Self::Failed(Cause { reason: Some(Reason::UpgradeRequired), ..why.into() })
     }
 

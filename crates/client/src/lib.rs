@@ -47,7 +47,7 @@ pub use schema::SetSchema;
 pub use tracing::Level;
 pub use ttl::Ttl;
 pub use txn::{Condition, Key, Txn, TxnResult, key};
-pub use watch::{Change, DeleteCause, Position, Watch};
+pub use watch::{Author, Change, DeleteCause, Position, Watch};
 pub use write::{Delete, Set};
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
-use std::{fmt, future};
+use std::{fmt, future, mem};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -61,6 +61,16 @@ pub enum Change {
     /// [`initial`](Watch::initial). Later, it marks a gap: the history no longer has changes that the watch has
     /// missed, or the cluster was restored.
     Reset,
+}
+
+/// Who has made a change, and why; see [`Watch::authors`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Author {
+    /// The user; `None` if auth was disabled, or a lease has expired.
+    pub user: Option<String>,
+    /// What the user has said about the revision.
+    pub message: Option<String>,
 }
 
 /// Why a key was deleted.
@@ -171,8 +181,9 @@ pub struct Watch {
     idle: Option<Box<RawWatch>>,
     receiving: Option<BoxFuture<'static, Received>>,
     has_ended: bool,
-    /// The unread changes of the last response, each with the position after it if there is one.
-    changes: VecDeque<(Change, Option<Position>)>,
+    /// The unread changes of the last response, each with its author, and the position after it if there is one.
+    changes: VecDeque<(Change, Author, Option<Position>)>,
+    author: Author,
     position: Option<Position>,
 }
 
@@ -185,6 +196,7 @@ impl Watch {
             receiving: None,
             has_ended: false,
             changes: VecDeque::new(),
+            author: Author::default(),
             position: None,
         }
     }
@@ -206,6 +218,18 @@ impl Watch {
     pub const fn exact(mut self) -> Self {
         self.request.no_coalesce = true;
         self
+    }
+
+    /// Asks for the [author](Self::author) of each change. A node of 0.7 sends none.
+    pub const fn authors(mut self) -> Self {
+        self.request.authors = true;
+        self
+    }
+
+    /// Who has made the change that was read last, if the watch has asked for [`Self::authors`]. It is empty for the keys
+    /// that follow a [`Change::Reset`].
+    pub const fn author(&self) -> &Author {
+        &self.author
     }
 
     /// Connects the watch now, so that it reports every write that begins after this call.
@@ -251,14 +275,20 @@ impl Watch {
     fn queue(&mut self, response: v1::WatchResponse) {
         let v1::WatchResponse { events, coalesced, restart, position, .. } = response;
         // Position 0 is that of a client without keys, so a watch that resumes from it starts over.
-        self.changes.extend(restart.then(|| (Change::Reset, Some(Position::from("0")))));
-        let mut changes = events.into_iter().map(Change::from).peekable();
-        while let Some(change) = changes.next() {
-            let ends_revision = !coalesced && changes.peek().map(Change::revision) > Some(change.revision());
+        self.changes.extend(restart.then(|| (Change::Reset, Author::default(), Some(Position::from("0")))));
+        let with_author = |mut event: v1::Event| {
+            let [user, message] = [&mut event.user, &mut event.message]
+                .map(|text| Some(mem::take(text)).filter(|text| !text.is_empty()));
+            (Change::from(event), Author { user, message })
+        };
+        let mut changes = events.into_iter().map(with_author).peekable();
+        while let Some((change, author)) = changes.next() {
+            let next_revision = changes.peek().map(|(next, _)| next.revision());
+            let ends_revision = !coalesced && next_revision > Some(change.revision());
             let position = change.revision().filter(|_| ends_revision).map(Position::from);
-            self.changes.push_back((change, position));
+            self.changes.push_back((change, author, position));
         }
-        let last = self.changes.back_mut().map_or(&mut self.position, |(_, position)| position);
+        let last = self.changes.back_mut().map_or(&mut self.position, |(.., position)| position);
         *last = Some(Position(position));
     }
 }
@@ -274,7 +304,8 @@ impl Stream for Watch {
                 received?;
             }
         }
-        Poll::Ready(watch.changes.pop_front().map(|(change, position)| {
+        Poll::Ready(watch.changes.pop_front().map(|(change, author, position)| {
+            watch.author = author;
             watch.position = position.or(watch.position.take());
             Ok(change)
         }))

@@ -121,6 +121,7 @@ fn command(request: RequestUnion) -> WatchCommand<AcceptsFragments> {
         sets: allows(FilterType::Noput),
         deletes: allows(FilterType::Nodelete),
         prev_kv: create.prev_kv,
+        authors: false,
     };
     // An empty key stands for the smallest one.
     let key = if create.key.is_empty() { Bytes::from_static(&[0]) } else { create.key };

@@ -46,6 +46,10 @@ pub struct Change {
     pub prev: Option<StoredValue>,
     /// Why the key was deleted, if it was, and if that is recorded. Always `None` in a diff.
     pub cause: Option<DeleteCause>,
+    /// Who has made the change, if the watch asked for that. Always `None` in a diff.
+    pub user: Option<Arc<str>>,
+    /// What that user has said about the revision, under the same conditions.
+    pub message: Option<Arc<str>>,
 }
 
 impl Change {
@@ -53,7 +57,10 @@ impl Change {
     pub fn encoded_bytes(&self) -> usize {
         const NUMBERS: usize = 64;
         let pair = |stored: &StoredValue| NUMBERS + self.key.len() + stored.value().len();
-        self.stored.as_ref().map_or(NUMBERS + self.key.len(), pair) + self.prev.as_ref().map_or(0, pair)
+        let texts: usize = self.user.iter().chain(&self.message).map(|text| NUMBERS + text.len()).sum();
+        self.stored.as_ref().map_or(NUMBERS + self.key.len(), pair)
+            + self.prev.as_ref().map_or(0, pair)
+            + texts
     }
 }
 
@@ -66,11 +73,13 @@ pub struct EventFilter {
     pub deletes: bool,
     /// Whether to include the previous value with each change.
     pub prev_kv: bool,
+    /// Whether to include the user and the message of each change.
+    pub authors: bool,
 }
 
 impl EventFilter {
-    /// Reports all changes, with their previous values.
-    pub const ALL: Self = Self { sets: true, deletes: true, prev_kv: true };
+    /// Reports all changes, with their previous values but without their authors.
+    pub const ALL: Self = Self { sets: true, deletes: true, prev_kv: true, authors: false };
 
     const fn includes(self, is_delete: bool) -> bool {
         if is_delete { self.deletes } else { self.sets }
@@ -275,7 +284,11 @@ impl Watcher {
         for &op in &ops[ops.partition_point(|op| *op < first_op)..] {
             let record = &changeset.records()[op as usize];
             if self.filter.includes(record.is_delete) {
-                let change = self.event(store, revision, record)?;
+                let mut change = self.event(store, revision, record)?;
+                if self.filter.authors {
+                    change.user.clone_from(&changeset.author.user);
+                    change.message = changeset.message().cloned();
+                }
                 *size_bytes += change.encoded_bytes();
                 if *size_bytes > self.fragment_bytes && !changes.is_empty() {
                     return Ok(Some(op));
@@ -300,6 +313,8 @@ impl Watcher {
             stored: value(store.written_by(record, revision)?)?,
             prev: if has_prev { value(record.before.version())? } else { None },
             cause: record.cause,
+            user: None,
+            message: None,
         })
     }
 
@@ -390,6 +405,8 @@ fn diff<'a>(store: &'a Store, known: Revision, range: &KeyRange) -> impl Iterato
         stored: latest.stored.cloned(),
         prev: None,
         cause: None,
+        user: None,
+        message: None,
     })
 }
 

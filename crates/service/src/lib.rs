@@ -81,6 +81,7 @@ pub use data::undo::{Undo, UndoAction, UndoKey, UndoProgress};
 pub use error::{Detail, Error, WriteOutcome};
 pub use node_client::NodeClient;
 pub use offload::offload;
+pub use schema::describe::{Describe, DescribedKey, Description, Descriptions};
 pub use telemetry::memory_usage::MemoryUsage;
 pub use telemetry::monitor::{Event, MAX_SAMPLES, Recording, SAMPLE_INTERVAL_MS, Sample};
 pub use telemetry::traffic::{Counts, Hit, Top};

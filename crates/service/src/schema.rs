@@ -6,6 +6,7 @@
 
 #[cfg(feature = "schemas")]
 mod cache;
+pub(crate) mod describe;
 #[cfg(feature = "schemas")]
 mod documents;
 #[cfg(not(feature = "schemas"))]

@@ -281,7 +281,7 @@ async fn a_watch_set_that_waits_for_memory_ends_when_the_node_stops_or_loses_its
             id: None,
             range: KeyRange::only(&"k".into()),
             start: Some(Revision::EMPTY_STORE),
-            filter: EventFilter { sets: true, deletes: true, prev_kv: false },
+            filter: EventFilter { sets: true, deletes: true, prev_kv: false, authors: false },
             progress: false,
             tag: (),
         };

@@ -8,6 +8,7 @@ use clap::{ArgGroup, Args, Subcommand};
 use futures_util::future::join_all;
 
 use super::import::{Exclusions, copy};
+use super::secrets::{Reveal, Sides};
 use crate::cli::args::{ClientArgs, Format, parse_revision};
 use crate::cli::exit::{Code, Failure, print_stderr};
 use crate::cli::read_write::keys::{Target, bytes, not_empty};
@@ -219,6 +220,8 @@ pub struct HistoryArgs {
     #[arg(long, conflicts_with = "values")]
     pub diff: bool,
     #[command(flatten)]
+    pub secrets: Reveal,
+    #[command(flatten)]
     pub client: ClientArgs,
     #[command(subcommand)]
     pub subcommand: Option<HistoryCommand>,
@@ -281,6 +284,8 @@ pub struct DiffArgs {
     #[command(flatten)]
     pub period: Period,
     #[command(flatten)]
+    pub secrets: Reveal,
+    #[command(flatten)]
     pub client: ClientArgs,
 }
 
@@ -314,6 +319,7 @@ pub fn history(args: &HistoryArgs) -> Result<(), Failure> {
         || args.limit > 0
         || args.values
         || args.diff
+        || args.secrets.reveal
         || args.user.is_some()
         || args.no_locks
     {
@@ -380,6 +386,15 @@ fn changes(args: &HistoryArgs) -> Result<(), Failure> {
                 page.compacted_through = page.changes[older].revision;
                 page.changes.truncate(older);
                 page.next_page_token.clear();
+            }
+            if detail != Detail::None {
+                let of_keys = page.changes.iter_mut().filter(|change| change.schema.is_none());
+                let sides = of_keys.map(|change| Sides {
+                    keys: vec![Bytes::copy_from_slice(change.raw_key())],
+                    revision: change.revision - 1,
+                    versions: [change.before.as_mut(), change.after.as_mut()],
+                });
+                args.secrets.mask(&client, sides.collect(), &[]).await?;
             }
             is_empty &= page.changes.is_empty();
             left = left.saturating_sub(page.changes.len() as u64);
@@ -501,6 +516,7 @@ pub fn diff(args: &DiffArgs) -> Result<(), Failure> {
             [&bytes(one), &bytes(other)],
             args.selection.prefix.is_some(),
             &args.exclusions,
+            args.secrets,
             &args.client,
         );
     }
@@ -527,6 +543,12 @@ pub fn diff(args: &DiffArgs) -> Result<(), Failure> {
                 let rest = diff.raw_key().strip_prefix(&prefix[..]).unwrap_or_default();
                 !args.exclusions.names().covers(&[&prefix[..]], rest)
             });
+            let sides = page.diffs.iter_mut().map(|diff| Sides {
+                keys: vec![Bytes::copy_from_slice(diff.raw_key())],
+                revision: page.from_revision,
+                versions: [diff.before.as_mut(), diff.after.as_mut()],
+            });
+            args.secrets.mask(&client, sides.collect(), &[]).await?;
             match format {
                 Format::Simple => output::print_stored(format, render::diff(format, &page).as_bytes())?,
                 Format::Json | Format::Table => whole.diffs.append(&mut page.diffs),

@@ -9,16 +9,20 @@ use std::io::IsTerminal;
 use std::num::NonZeroUsize;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use clap::Args;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use lograft_client::{Client, Error, Reason};
+use lograft_document::Schema;
 use lograft_import::lifetime::Omission;
+use lograft_import::schemas::SchemaChange;
 use lograft_import::{
     Applied, Import, ImportOptions, Job, Mode, Notice, Notices, Operation, Plan, count_keys, shared_prefix,
 };
 
 use super::schema;
+use super::secrets::{Reveal, Sides};
 use super::undo::revert_command;
 use crate::cli::args::{ClientArgs, Format, MessageArg};
 use crate::cli::exit::{Code, Failure, print_stderr};
@@ -108,6 +112,8 @@ pub struct Preview {
     /// With --dry-run, also print the old and new values
     #[arg(long, requires = "dry_run")]
     pub diff: bool,
+    #[command(flatten)]
+    pub secrets: Reveal,
     /// With --dry-run, exit with 9 if a key, a type or a schema would change
     #[arg(long, requires = "dry_run")]
     pub exit_code: bool,
@@ -167,7 +173,7 @@ pub fn import(args: &ImportArgs) -> Result<(), Failure> {
             ctrl_c.interruptible(async { Ok(import.consult(client.raw()).await?) }, UNCHANGED).await?;
         let job =
             after_notices(import.merge(&cluster, &mut notices), &mut notices).map_err(Failure::invalid)?;
-        Dialog { preview: args.preview, yes: args.yes, args: &args.client, client }
+        Dialog { preview: args.preview, yes: args.yes, args: &args.client, client, copied: None }
             .run(&job, &mut ctrl_c)
             .await
     })
@@ -187,6 +193,8 @@ struct Dialog<'a> {
     yes: bool,
     args: &'a ClientArgs,
     client: Client,
+    /// The source and the target of a copy or move.
+    copied: Option<copy::Pair<'a>>,
 }
 
 impl Dialog<'_> {
@@ -244,7 +252,11 @@ impl Dialog<'_> {
         let rehearsal = if dry_run { plan.rehearse(store).await } else { Ok(()) };
         let is_import = plan.operation == Operation::Import;
         if dry_run || !is_import && format != Format::Json {
-            output::print_stored(format, render::plan(format, &plan, self.preview).as_bytes())?;
+            let diffs = self.masked_diffs(&plan).await?;
+            output::print_stored(
+                format,
+                render::plan(format, &plan, diffs.as_ref(), self.preview).as_bytes(),
+            )?;
         }
         rehearsal?;
         if is_import && !dry_run && plan.transactions() > 1 {
@@ -261,6 +273,26 @@ impl Dialog<'_> {
             confirm("Make these changes?").await?;
         }
         Ok(plan)
+    }
+
+    /// Returns the old and new values, if the plan is to show them.
+    async fn masked_diffs(&self, plan: &Plan) -> Result<Option<render::Diffs>, Failure> {
+        let Some(mut diffs) = render::diffs(plan) else { return Ok(None) };
+        let mut new_schemas = Vec::new();
+        for SchemaChange { schema, .. } in &plan.schemas {
+            // The values must not be printed if it is unknown which of them the schema is meant to mark.
+            let parsed = Schema::new(&schema.prefix, &schema.overrides, &schema.json);
+            new_schemas.push(Arc::new(
+                parsed.map_err(|why| Failure::invalid(format!("the schema is invalid: {why}")))?,
+            ));
+        }
+        let sides = diffs.iter_mut().map(|(key, versions)| Sides {
+            keys: self.copied.map_or_else(|| vec![key.clone()], |pair| pair.with_counterparts(key)),
+            revision: 0,
+            versions: versions.each_mut().map(Option::as_mut),
+        });
+        self.preview.secrets.mask(self.client.raw(), sides.collect(), &new_schemas).await?;
+        Ok(Some(diffs))
     }
 
     /// Prints the outcome, and fails unless all changes were written.

@@ -46,7 +46,8 @@ Examples:
 
 Each change is printed as SET, the key and the value, or as DELETE and the key. A command gets the value on
 stdin, and LOGRAFT_WATCH_EVENT (SET or DELETE), LOGRAFT_WATCH_KEY and LOGRAFT_WATCH_REVISION in its environment.
-For a deletion, LOGRAFT_WATCH_CAUSE is deleted, expired or revoked, if known. Commands run one at a time.
+For a deletion, LOGRAFT_WATCH_CAUSE is deleted, expired or revoked, if known. LOGRAFT_WATCH_USER and
+LOGRAFT_WATCH_MESSAGE say who has made the change and why, or are empty. Commands run one at a time.
 
 A run that fails is repeated after a pause, which grows from 1 to 30 seconds. Other keys do not wait for it. If
 its key changes again, it is tried a last time before that change. The watch exits with 1 if 1000 keys have a
@@ -86,11 +87,14 @@ pub struct WatchArgs {
     /// Also print the previous value
     #[arg(long)]
     pub prev_kv: bool,
+    /// Also print the user and the message of each change; a command always gets them
+    #[arg(long)]
+    pub authors: bool,
     /// Run the command once per burst of changes, when no key has changed for this time, such as 1s
     #[arg(long, value_name = "DURATION", value_parser = parse_timeout, requires = "command")]
     pub debounce: Option<Duration>,
     /// Give the command all keys of --prefix as JSON, at the start and after changes; --debounce is 200ms by default
-    #[arg(long, requires_all = ["command", "prefix"], conflicts_with_all = ["start", "end", "from", "prev_kv"])]
+    #[arg(long, requires_all = ["command", "prefix"], conflicts_with_all = ["start", "end", "from", "prev_kv", "authors"])]
     pub mirror: bool,
     /// Cache the keys of --mirror in this binary file, and start from it while the cluster is unreachable
     #[arg(long, value_name = "FILE", requires = "mirror")]
@@ -120,6 +124,7 @@ pub fn watch(args: &WatchArgs) -> Result<(), Failure> {
         from_revision: args.from,
         initial: args.initial,
         prev_kv: args.prev_kv,
+        authors: args.authors || !args.command.is_empty(),
         // `--from` asks for every change since a revision, but a debounced command gets only the last one anyway.
         no_coalesce: args.from > 0 && args.debounce.is_none(),
         ..Default::default()
@@ -205,7 +210,7 @@ async fn follow(args: &WatchArgs, mut watch: RawWatch) -> Result<(), Failure> {
         let is_done = args.once && batch.ends_with(&response, args.initial);
         if args.command.is_empty() {
             let format = args.client.write_out;
-            output::print_stored(format, &render::watch(format, response))?;
+            output::print_stored(format, &render::watch(format, response, args.authors))?;
         } else {
             runs.handle(response).await?;
         }
@@ -257,7 +262,11 @@ async fn run_command(args: &WatchArgs, event: Option<&v1::Event>, revision: u64)
     let kv = event.and_then(|event| event.kv.clone()).unwrap_or_default();
     let kind = event.map(v1::Event::r#type);
     let cause = event.and_then(|event| DeleteCause::from_wire(event.cause()));
+    // With a NUL, the command could never start.
+    let message = event.map(|event| event.message.replace('\0', " ")).unwrap_or_default();
     let variables = [
+        ("LOGRAFT_WATCH_USER", OsStr::new(event.map_or("", |event| &event.user))),
+        ("LOGRAFT_WATCH_MESSAGE", OsStr::new(&message)),
         ("LOGRAFT_WATCH_CAUSE", OsStr::new(cause.map_or("", DeleteCause::name))),
         ("LOGRAFT_WATCH_EVENT", OsStr::new(kind.map_or("", |kind| kind.as_str_name()))),
         ("LOGRAFT_WATCH_KEY", OsStr::from_bytes(kv.raw_key())),

@@ -13,6 +13,9 @@ use lograft_continuous_backup::format_time;
 /// After this time, the diff of one value is approximated: it is still correct, but may not be minimal.
 const DIFF_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// What stands in for a secret.
+const MASK: &str = "(secret; --reveal shows it)";
+
 /// What is printed with each change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Detail {
@@ -183,6 +186,7 @@ fn change_detail(change: &v1::Change, detail: Detail) -> String {
     }
     match (detail, &change.after) {
         (Detail::None, _) | (Detail::Value, None) => String::new(),
+        (Detail::Value, Some(after)) if after.value_masked => MASK.to_owned(),
         (Detail::Value, Some(after)) => match text(after) {
             Some(text) => text.to_owned(),
             None => format!("({})", describe(Some(after))),
@@ -256,6 +260,9 @@ pub fn key_diff(before: Option<&v1::KeyVersion>, after: Option<&v1::KeyVersion>)
     });
     lines += &match [before, after].map(|version| version.map_or(Some(""), text)) {
         _ if is_same => "value: unchanged\n".to_owned(),
+        _ if before.iter().chain(&after).any(|version| version.value_masked) => {
+            format!("value: {}d {MASK}\n", action(before, after))
+        }
         [Some(old), Some(new)] if old != new => hunks(old, new),
         _ => format!("value: {} -> {}\n", describe(before), describe(after)),
     };

@@ -217,11 +217,12 @@ class AsyncClient(AsyncOnly, BaseClient):
         from_revision: int | None = None,
         resume: str | int | None = None,
         exact: bool = False,
+        authors: bool = False,
     ) -> OpeningFeed[AsyncWatch, Change]:
         """Watch the changes of a key from now on."""
 
         async def start() -> AsyncWatch:
-            call = self._native.watch(key, False, initial, from_revision, resume, exact)
+            call = self._native.watch(key, False, initial, from_revision, resume, exact, authors)
             return AsyncWatch(key, *await finish(call))
 
         return OpeningFeed(start())
@@ -234,11 +235,12 @@ class AsyncClient(AsyncOnly, BaseClient):
         from_revision: int | None = None,
         resume: str | int | None = None,
         exact: bool = False,
+        authors: bool = False,
     ) -> OpeningFeed[AsyncWatch, Change]:
         """Like `watch`, for all keys with a prefix. To keep a copy of the keys, use `mirror`."""
 
         async def start() -> AsyncWatch:
-            call = self._native.watch(prefix, True, initial, from_revision, resume, exact)
+            call = self._native.watch(prefix, True, initial, from_revision, resume, exact, authors)
             return AsyncWatch(prefix, *await finish(call))
 
         return OpeningFeed(start())

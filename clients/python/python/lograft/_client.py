@@ -277,6 +277,7 @@ class Client(BaseClient):
         from_revision: int | None = None,
         resume: str | int | None = None,
         exact: bool = False,
+        authors: bool = False,
     ) -> Watch:
         """Watch the changes of a key from now on.
 
@@ -286,8 +287,9 @@ class Client(BaseClient):
             resume: Continue after a revision, or after the `position` of an earlier watch.
             exact: Raise `CompactedError` if the history lacks a change, instead of going on with a
                 reset.
+            authors: Give each change its `user` and its `message`.
         """
-        call = self._native.watch(key, False, initial, from_revision, resume, exact)
+        call = self._native.watch(key, False, initial, from_revision, resume, exact, authors)
         return Watch(key, *call.wait())
 
     def watch_prefix(
@@ -298,9 +300,10 @@ class Client(BaseClient):
         from_revision: int | None = None,
         resume: str | int | None = None,
         exact: bool = False,
+        authors: bool = False,
     ) -> Watch:
         """Like `watch`, for all keys with a prefix. To keep a copy of the keys, use `mirror`."""
-        call = self._native.watch(prefix, True, initial, from_revision, resume, exact)
+        call = self._native.watch(prefix, True, initial, from_revision, resume, exact, authors)
         return Watch(prefix, *call.wait())
 
     @overload

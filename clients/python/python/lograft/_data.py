@@ -102,6 +102,10 @@ class Change(_Keyed):
     """The new entry if `kind` is "set"."""
     cause: Cause | None = None
     """For a deletion, if known: a client has deleted the key, it has expired, or its lease was revoked."""
+    user: str | None = None
+    """With `authors`: who made the change. `None` if auth was disabled, a lease expired, or after a reset."""
+    message: str | None = None
+    """With `authors`: what the user has said about the revision."""
 
     def __repr__(self) -> str:
         return f"Change(kind={self.kind!r}, key={self.key!r}, revision={self.revision})"

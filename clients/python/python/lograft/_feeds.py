@@ -113,8 +113,8 @@ class _BaseWatch(_Feed[Change]):
         return self._position
 
     def _accept(self, item: _native._Change) -> Change:
-        key, kind, revision, row, cause, self._position = item
-        return Change(key, kind, revision, to_entry(row), cause)
+        key, kind, revision, row, cause, (user, message), self._position = item
+        return Change(key, kind, revision, to_entry(row), cause, user, message)
 
 
 class _BaseMirror(_Feed[Snapshot]):

@@ -28,7 +28,9 @@ _Report: TypeAlias = tuple[list[list[bytes]], int, list[str], list[int], list[st
 _Data: TypeAlias = str | bytes
 _Entry: TypeAlias = tuple[bytes, bytes, int, int, int, int | None]
 _Cause: TypeAlias = Literal["deleted", "expired", "revoked"] | None
-_Change: TypeAlias = tuple[bytes, Literal["set", "delete", "reset"], int, _Entry | None, _Cause, str | None]
+_Change: TypeAlias = tuple[
+    bytes, Literal["set", "delete", "reset"], int, _Entry | None, _Cause, list[str | None], str | None
+]
 _PastValue: TypeAlias = tuple[_Entry | None, bool]
 _PastChange: TypeAlias = tuple[bytes, int, int, str | None, _PastValue, _PastValue, _Cause, str | None]
 _Stale: TypeAlias = tuple[Error, float]
@@ -136,6 +138,7 @@ class Client:
         from_revision: int | None,
         resume: str | int | None,
         exact: bool,
+        authors: bool,
     ) -> Call[tuple[Feed, str | None]]: ...
     def mirror(
         self, prefix: _Data, overrides: Sequence[str], file: str | None, parses: bool

@@ -62,6 +62,7 @@ impl HealthService {
             ServiceHealth { name: "lograft.v1.Kv", needs_quorum: true },
             ServiceHealth { name: "lograft.v1.History", needs_quorum: true },
             ServiceHealth { name: "lograft.v1.Import", needs_quorum: true },
+            ServiceHealth { name: "lograft.v1.Settings", needs_quorum: true },
             ServiceHealth { name: "lograft.v1.Lease", needs_quorum: true },
             ServiceHealth { name: "lograft.v1.Auth", needs_quorum: true },
             ServiceHealth { name: "lograft.v1.Cluster", needs_quorum: false },

@@ -161,6 +161,15 @@ pub(super) const DELETE_SCHEMA: Operation =
         .request("Schema", &["prefix"])
         .required(&["prefix"]);
 
+pub(super) const DESCRIBE: Operation =
+    json("describe", "Say what the schemas know about keys", "DescribeResponse")
+        .request("DescribeRequest", &[]);
+
+pub(super) const ROLLOUT: Operation =
+    json("getRollout", "Show how far a rollout has come", "RolloutResponse")
+        .request("RolloutRequest", &["name"])
+        .required(&["name"]);
+
 pub(super) const WATCH: Operation = Operation::new("watch", "Stream changes", Reply::Events("WatchResponse"))
     .request(
         "WatchRequest",
@@ -176,6 +185,7 @@ pub(super) const WATCH: Operation = Operation::new("watch", "Stream changes", Re
             "no_delete",
             "no_coalesce",
             "more_prefixes",
+            "authors",
         ],
     );
 

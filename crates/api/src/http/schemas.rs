@@ -34,6 +34,12 @@ pub(super) async fn delete(call: Call, _: Parts, query: Query, _: Bytes) -> Hand
     answer(call, v1::ApplyRequest { delete_schema: prefix, ..Default::default() }).await
 }
 
+pub(super) async fn describe(call: Call, _: Parts, _: Query, body: Bytes) -> HandlerResult {
+    let example = r#"{"keys":[{"key":"app/limit"}]}"#;
+    let request = body::document(&call, body, "a list of keys", example).await?;
+    Ok(respond::long(&call, call.clone().describe(request).await?).await)
+}
+
 async fn answer(call: Call, request: v1::ApplyRequest) -> HandlerResult {
     Ok(respond::json(StatusCode::OK, &call.apply(request).await?))
 }

@@ -239,6 +239,7 @@ fn key_version(version: &Version, with_value: bool) -> v1::KeyVersion {
         lease: lease.get(),
         value_compacted: version.retained().is_none(),
         r#type: value_type.to_field(),
+        value_masked: false,
     }
 }
 

@@ -108,7 +108,7 @@ fn mode(dry_run: bool, yes: bool, if_plan: String) -> Mode {
 }
 
 /// The store as one request sees it. What the planner reads counts as a part of that request's body.
-struct Planner {
+pub(super) struct Planner {
     call: Call,
     message: String,
     /// By how much the copy of a key may be longer than the key.
@@ -117,7 +117,7 @@ struct Planner {
 }
 
 impl Planner {
-    fn new(call: Call, request_bytes: usize, message: String) -> Self {
+    pub(super) fn new(call: Call, request_bytes: usize, message: String) -> Self {
         Self { call, message, added_key_bytes: 0, reserved_bytes: AtomicUsize::new(2 * request_bytes) }
     }
 
@@ -226,7 +226,7 @@ impl Planner {
 
 /// Carries the service's errors through the planner.
 #[derive(Debug)]
-struct Failure(Error);
+pub(super) struct Failure(pub(super) Error);
 
 impl std::fmt::Display for Failure {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

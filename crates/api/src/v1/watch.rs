@@ -41,7 +41,12 @@ impl Call {
             ));
         }
         let options = WatchOptions {
-            filter: EventFilter { sets: !watch.no_set, deletes: !watch.no_delete, prev_kv: watch.prev_kv },
+            filter: EventFilter {
+                sets: !watch.no_set,
+                deletes: !watch.no_delete,
+                prev_kv: watch.prev_kv,
+                authors: watch.authors,
+            },
             progress: watch.progress,
             coalesce: !watch.no_coalesce,
         };
@@ -88,5 +93,12 @@ fn event(change: &Change) -> v1::Event {
             (v1::event::Type::Delete, stored_value(&change.key, &tombstone))
         }
     };
-    v1::Event { r#type: r#type.into(), kv: Some(kv), prev_kv, cause: delete_cause(change.cause) }
+    v1::Event {
+        r#type: r#type.into(),
+        kv: Some(kv),
+        prev_kv,
+        cause: delete_cause(change.cause),
+        user: change.user.as_deref().unwrap_or_default().to_owned(),
+        message: change.message.as_deref().unwrap_or_default().to_owned(),
+    }
 }

@@ -35,6 +35,14 @@ impl RawClient {
         self.read("/lograft.v1.Kv/Schemas", request).await.map_err(Error::for_new_method)
     }
 
+    /// Returns what the schemas say about keys, such as which of them are secrets.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn describe(&self, request: &v1::DescribeRequest) -> Result<v1::DescribeResponse, Error> {
+        self.read("/lograft.v1.Settings/Describe", request).await.map_err(Error::for_new_method)
+    }
+
     /// Returns the largest folders and keys with a prefix.
     ///
     /// # Errors

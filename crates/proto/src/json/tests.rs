@@ -92,8 +92,13 @@ fn the_results_of_a_transaction_are_named_by_their_operations() {
 
 fn watch() -> v1::WatchResponse {
     let events = vec![
-        v1::Event { r#type: v1::event::Type::Set.into(), kv: Some(kv()), prev_kv: None, cause: 0 },
-        v1::Event { r#type: v1::event::Type::Delete.into(), kv: Some(kv()), prev_kv: Some(kv()), cause: 0 },
+        v1::Event { r#type: v1::event::Type::Set.into(), kv: Some(kv()), ..Default::default() },
+        v1::Event {
+            r#type: v1::event::Type::Delete.into(),
+            kv: Some(kv()),
+            prev_kv: Some(kv()),
+            ..Default::default()
+        },
     ];
     let position = "p".into();
     v1::WatchResponse {

@@ -538,7 +538,7 @@ async fn reflection_streams_are_limited_and_leave_slots_for_lease_holders() {
     LeaseClient::new(port.channel().await).keep_alive(tokio_stream::pending()).await.unwrap();
 }
 
-const LISTED: [&str; 17] = [
+const LISTED: [&str; 18] = [
     "etcdserverpb.Auth",
     "etcdserverpb.Cluster",
     "etcdserverpb.KV",
@@ -554,6 +554,7 @@ const LISTED: [&str; 17] = [
     "lograft.v1.Import",
     "lograft.v1.Kv",
     "lograft.v1.Lease",
+    "lograft.v1.Settings",
     "v3electionpb.Election",
     "v3lockpb.Lock",
 ];

@@ -336,7 +336,7 @@ impl Service {
         let service = self.clone();
         let context = context.clone();
         // With progress, the watch fails if this node loses contact with the cluster.
-        let filter = EventFilter { sets, deletes: true, prev_kv: false };
+        let filter = EventFilter { sets, deletes: true, prev_kv: false, authors: false };
         let options = WatchOptions { filter, progress: true, coalesce: false };
         let watch = async move {
             service.watch(&context, &[range], WatchStart::Revision(known.next()), options).await

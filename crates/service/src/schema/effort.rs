@@ -11,7 +11,6 @@ use crate::Error;
 
 /// The means of one check. Its clones share them.
 #[derive(Clone)]
-#[cfg_attr(not(feature = "schemas"), allow(dead_code, reason = "only a validator takes any effort"))]
 pub(super) struct Effort {
     memory: Arc<FreeMemory>,
     pool: Arc<Pool>,
@@ -28,7 +27,6 @@ impl Drop for Interest {
     }
 }
 
-#[cfg_attr(not(feature = "schemas"), allow(dead_code, reason = "only a validator takes any effort"))]
 impl Effort {
     /// `pool` draws on `memory`.
     pub(super) fn new(memory: &Arc<FreeMemory>, pool: &Arc<Pool>, tenant: Tenant) -> (Self, Interest) {

@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
+use bytes::Bytes;
 use clap::Args;
 use itertools::Itertools;
 use lograft_client::{Client, Entry, Error, v1};
@@ -10,6 +11,7 @@ use lograft_import::{CopyOptions, Notices, Operation, check_slashes, quote_key};
 
 use super::{Dialog, Exclusions, Preview, after_notices};
 use crate::cli::args::{ClientArgs, MessageArg};
+use crate::cli::configuration::secrets::{Reveal, Sides};
 use crate::cli::exit::{Failure, print_stderr};
 use crate::cli::read_write::keys::not_empty;
 use crate::cli::render;
@@ -67,6 +69,25 @@ pub struct CopyArgs {
     pub client: ClientArgs,
 }
 
+/// Two keys or prefixes that are compared.
+#[derive(Clone, Copy)]
+pub(super) struct Pair<'a> {
+    names: [&'a [u8]; 2],
+    is_prefix: bool,
+}
+
+impl Pair<'_> {
+    /// Returns a key, and the keys that correspond to it on the other side.
+    pub(super) fn with_counterparts(self, key: &[u8]) -> Vec<Bytes> {
+        let [one, other] = self.names;
+        let counterparts = [(one, other), (other, one)].into_iter().filter_map(|(from, to)| {
+            let rest = key.strip_prefix(from).filter(|rest| self.is_prefix || rest.is_empty())?;
+            Some([to, rest].concat().into())
+        });
+        counterparts.chain([Bytes::copy_from_slice(key)]).collect()
+    }
+}
+
 /// Copies or moves keys.
 pub async fn copy(args: &CopyArgs, operation: Operation) -> Result<(), Failure> {
     let options = CopyOptions {
@@ -85,7 +106,8 @@ pub async fn copy(args: &CopyArgs, operation: Operation) -> Result<(), Failure> 
     if job.is_empty() && !hint::wildcard(&options.source) && !args.prefix {
         hint::keys_below(client.raw(), &options.source).await;
     }
-    let dialog = Dialog { preview: args.preview, yes: args.yes, args: &args.client, client };
+    let copied = Some(Pair { names: [&options.source, &options.target], is_prefix: args.prefix });
+    let dialog = Dialog { preview: args.preview, yes: args.yes, args: &args.client, client, copied };
     dialog.run(&job, &mut CtrlC::listen()?).await
 }
 
@@ -94,6 +116,7 @@ pub fn diff(
     names: [&[u8]; 2],
     is_prefix: bool,
     exclusions: &Exclusions,
+    secrets: Reveal,
     args: &ClientArgs,
 ) -> Result<(), Failure> {
     let client = client(args)?;
@@ -137,13 +160,14 @@ pub fn diff(
             let (key, key_bytes) = text_or_bytes(rest);
             Some(v1::KeyDiff { key, key_bytes, before: one.map(version), after: other.map(version) })
         });
-        Ok(v1::DiffResponse {
-            header,
-            diffs: diffs.collect(),
-            more: false,
-            from_revision: revision,
-            to_revision: revision,
-        })
+        let mut diffs: Vec<_> = diffs.collect();
+        let sides = diffs.iter_mut().map(|diff| Sides {
+            keys: names.iter().map(|name| [name, diff.raw_key()].concat().into()).collect(),
+            revision: 0,
+            versions: [diff.before.as_mut(), diff.after.as_mut()],
+        });
+        secrets.mask(client.raw(), sides.collect(), &[]).await?;
+        Ok(v1::DiffResponse { header, diffs, more: false, from_revision: revision, to_revision: revision })
     };
     output::print_stored(
         args.write_out,

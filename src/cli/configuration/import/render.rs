@@ -1,7 +1,10 @@
 //! Renders the plan and the outcome of an import.
 
+use std::collections::BTreeMap;
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
 use lograft_client::{Error, v1};
 use lograft_import::schemas::SchemaChange;
 use lograft_import::{Action, Applied, Change, Counts, Plan};
@@ -33,32 +36,42 @@ enum KeyDoc<'a> {
     Key64(String),
 }
 
-fn documents<'a>(plan: &Plan, changes: &'a [Change]) -> Vec<ChangeDoc<'a>> {
-    let documents = changes.iter().flat_map(Change::writes).map(|change| {
-        let Change { action, key, .. } = change;
+/// The value of each written key before and after its change.
+pub(super) type Diffs = BTreeMap<Bytes, [Option<v1::KeyVersion>; 2]>;
+
+fn documents<'a>(diffs: Option<&Diffs>, changes: &'a [Change]) -> Vec<ChangeDoc<'a>> {
+    let documents = changes.iter().flat_map(Change::writes).map(|Change { action, key, .. }| {
+        let [before, after] = diffs.and_then(|diffs| diffs.get(key).cloned()).unwrap_or_default();
         let key = str::from_utf8(key).map_or_else(|_| KeyDoc::Key64(STANDARD.encode(key)), KeyDoc::Key);
-        let [before, after] = values(plan, change).unwrap_or_default();
         ChangeDoc { action: *action, key, before, after }
     });
     documents.collect()
 }
 
-/// Returns the value before and after a change, if the plan is to show them.
-fn values(plan: &Plan, change: &Change) -> Option<[Option<v1::KeyVersion>; 2]> {
-    let before = plan.old_values.as_ref()?.get(&change.key).map(|(value, value_type)| (value, *value_type));
-    let kept_type = before.map(|(_, value_type)| value_type.inherited()).unwrap_or_default();
-    let new_type = if change.value_type.is_none() { kept_type } else { change.value_type };
-    let after = (change.action != Action::Remove).then_some((&change.value, new_type));
-    Some([before, after].map(|side| {
-        side.map(|(value, value_type)| v1::KeyVersion { r#type: value_type.to_field(), ..version_of(value) })
-    }))
+/// Returns `None` unless the plan is to show its values.
+pub(super) fn diffs(plan: &Plan) -> Option<Diffs> {
+    let old_values = plan.old_values.as_ref()?;
+    let diff = |change: &Change| {
+        let before = old_values.get(&change.key).map(|(value, value_type)| (value, *value_type));
+        let kept_type = before.map(|(_, value_type)| value_type.inherited()).unwrap_or_default();
+        let new_type = if change.value_type.is_none() { kept_type } else { change.value_type };
+        let after = (change.action != Action::Remove).then_some((&change.value, new_type));
+        let versions = [before, after].map(|side| {
+            side.map(|(value, value_type)| v1::KeyVersion {
+                r#type: value_type.to_field(),
+                ..version_of(value)
+            })
+        });
+        (change.key.clone(), versions)
+    };
+    Some(plan.changes.iter().flat_map(Change::writes).map(diff).collect())
 }
 
 /// How many changes a plan shows, unless it is a dry run.
 const PREVIEW_CHANGES: usize = 20;
 
 /// Renders a plan: the keys that would be written, then a summary.
-pub(super) fn plan(format: Format, plan: &Plan, preview: Preview) -> String {
+pub(super) fn plan(format: Format, plan: &Plan, diffs: Option<&Diffs>, preview: Preview) -> String {
     #[derive(Serialize)]
     struct PlanDoc<'a> {
         #[serde(flatten)]
@@ -82,7 +95,7 @@ pub(super) fn plan(format: Format, plan: &Plan, preview: Preview) -> String {
             undoable: !plan.irreversible && plan.ttl_writes == 0,
             schema: schemas.first().copied(),
             schemas,
-            keys: documents(plan, &plan.changes),
+            keys: documents(diffs, &plan.changes),
         });
     }
     let (title, shown) = if preview.dry_run {
@@ -91,7 +104,7 @@ pub(super) fn plan(format: Format, plan: &Plan, preview: Preview) -> String {
         ("plan", plan.changes.len().min(PREVIEW_CHANGES))
     };
     let more = if shown < plan.changes.len() { "… --dry-run lists all keys\n" } else { "" };
-    let keys = keys(format, plan, &plan.changes[..shown], |action| match action {
+    let keys = keys(format, diffs, &plan.changes[..shown], |action| match action {
         Action::Add => "add",
         Action::Change => "change",
         Action::Remove => "remove",
@@ -122,14 +135,14 @@ pub(super) fn outcome(
     let counts = Counts::new(&applied.written, plan.unchanged);
     let complete = applied.is_complete();
     if format == Format::Json {
-        let skipped = documents(plan, &applied.conflicts);
+        let skipped = documents(None, &applied.conflicts);
         return line_with(
             &counts,
             json!({"skipped": skipped, "complete": complete, "undo_command": undo_command}),
         );
     }
     let Counts { added, changed, unchanged, removed } = counts;
-    let mut text = keys(format, plan, &applied.conflicts, |_| "skip");
+    let mut text = keys(format, None, &applied.conflicts, |_| "skip");
     text += if complete { "done" } else { "incomplete" };
     text += &format!(": {added} added, {changed} changed, {unchanged} unchanged, {removed} removed");
     if complete && !plan.schemas.is_empty() {
@@ -143,13 +156,20 @@ pub(super) fn outcome(
 }
 
 /// Renders keys with their actions; empty if there are none.
-fn keys(format: Format, plan: &Plan, changes: &[Change], label: fn(Action) -> &'static str) -> String {
+fn keys(
+    format: Format,
+    diffs: Option<&Diffs>,
+    changes: &[Change],
+    label: fn(Action) -> &'static str,
+) -> String {
     let rows = changes.iter().flat_map(Change::writes).map(|change| {
-        let diff = values(plan, change).map(|[before, after]| key_diff(before.as_ref(), after.as_ref()));
+        let diff = diffs
+            .and_then(|diffs| diffs.get(&change.key))
+            .map(|[before, after]| key_diff(before.as_ref(), after.as_ref()));
         [label(change.action).to_owned(), cell(&change.key), diff.unwrap_or_default()]
     });
     if format == Format::Table && !changes.is_empty() {
-        let columns = if plan.old_values.is_some() { 3 } else { 2 };
+        let columns = if diffs.is_some() { 3 } else { 2 };
         let cells = |row: [String; 3]| {
             Vec::from_iter(row[..columns].iter().map(|text| visible(text.trim_end_matches('\n'), "\n")))
         };

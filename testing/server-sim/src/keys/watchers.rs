@@ -254,6 +254,7 @@ fn parse_sse_event(fields: &BTreeMap<String, String>, from_revision: u64) -> v1:
         kv: key_value(&event["kv"]),
         prev_kv: key_value(&event["prev_kv"]),
         cause: event["cause"].as_str().and_then(v1::DeleteCause::from_str_name).unwrap_or_default().into(),
+        ..Default::default()
     };
     v1::WatchResponse {
         ancestors: Vec::new(),

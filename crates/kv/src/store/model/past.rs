@@ -377,6 +377,8 @@ impl Model {
             |Event { position: ChangePosition { revision, .. }, key, before, after, cause, .. }| Change {
                 revision,
                 cause,
+                user: None,
+                message: None,
                 key: Key::from(&key[..]),
                 stored: after.cloned().map(Into::into),
                 prev: before

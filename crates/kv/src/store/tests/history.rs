@@ -282,6 +282,7 @@ fn filters() -> impl Strategy<Value = EventFilter> {
         sets,
         deletes,
         prev_kv,
+        authors: false,
     })
 }
 

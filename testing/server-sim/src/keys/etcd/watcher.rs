@@ -142,6 +142,7 @@ impl Watch {
                 cause: if event.r#type() == EventType::Delete { v1::DeleteCause::Deleted.into() } else { 0 },
                 kv: event.kv.as_ref().map(key_value),
                 prev_kv: event.prev_kv.as_ref().map(key_value),
+                ..Default::default()
             });
             let events: Vec<_> = events.collect();
             require!(
