@@ -5,6 +5,8 @@ pytest runs this file only if it is named.
 
 import math
 
+from .test_table import open_table, store
+
 PICTURES = (
     ("overview", "overview?minutes=5", ".legend li"),
     ("traffic", "traffic", "#traffic td"),
@@ -32,3 +34,12 @@ def test_capture(page, cluster):
         if name == "locks":
             page.wait_for_text("#leases [data-label='Time left']", "min")
         page.picture(name)
+
+
+def test_capture_settings(page, cluster):
+    store(cluster, "prod/checkout/", overrides="canary/")
+    cluster.set("canary/api-1/limit", "20", ttl="1h")
+    open_table(page, "prod/checkout/")
+    page.type("[aria-label='db/pool_size']", "40")
+    page.wait_for_text(".overrides", "left")
+    page.picture("settings")

@@ -551,7 +551,7 @@ def test_users_see_only_their_prefixes_and_controls(page, cluster):
         assert page.find("textarea").get_property("readOnly")
         assert not {"Save…", "Delete", "Upload"} & set(page.texts(".pane .button"))
         page.review("keys-read-only")
-        page.open("keys/config/checkout/")
+        page.open("keys/config/checkout/?changes")
         page.find(".revision")
         assert not {"New key", "Import", "Delete", "Undo"} & set(page.texts(".pane .button"))
         page.type(".browser input", "checkout")

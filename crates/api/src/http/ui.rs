@@ -25,11 +25,12 @@ macro_rules! files {
 
 /// The name and contents of each file.
 static FILES: &[(&str, &str)] = files! {
-    "index.html" "base.css" "widgets.css" "views.css" "keys.css"
+    "index.html" "base.css" "widgets.css" "views.css" "keys.css" "settings.css"
     "app.js" "api.js" "dom.js" "format.js" "session.js" "widgets.js" "overview.js"
     "chart.js" "keys.js" "tree.js" "tree-model.js" "key.js" "folder.js" "editor.js" "json.js" "diff.js"
     "transfer.js" "plan.js" "history.js" "undo.js" "locks.js" "cluster.js"
-    "highlight.js" "kubernetes.js" "copy.js" "access.js" "traffic.js"
+    "highlight.js" "kubernetes.js" "copy.js" "access.js" "traffic.js" "secrets.js" "rollouts.js"
+    "settings.js" "settings-model.js" "settings-control.js" "settings-row.js" "settings-review.js"
 };
 
 /// Redirects `/` and `/ui` to the web console.

@@ -30,8 +30,8 @@ export class ApiError extends Error {
 
 /** The reads that a node can serve from its own state, and those that it cannot serve without a quorum. */
 const SERIALIZABLE_READS = /^\/v1\/(kv|tree|usage|search|history)$/;
-const QUORUM_READS = /^\/v1\/(locks|leases|ttl|auth|history\/status)/;
-const KEY_WRITES = /^\/v1\/(kv|txn|import|copy|undo|leases|ttl)/;
+const QUORUM_READS = /^\/v1\/(locks|leases|ttl|auth|schemas|rollout|history\/status)/;
+const KEY_WRITES = /^\/v1\/(kv|txn|apply|import|copy|undo|leases|ttl)/;
 
 /** Aborted while the node reaches no quorum, which ends the reads that wait for one. */
 let quorum = new AbortController();
@@ -64,13 +64,13 @@ export const href = (view, key = "", query = {}) =>
 export const keyHref = (view, key, query) => href(view, key, { key: key.endsWith("/"), ...query });
 
 /** Sends a request, and returns the successful response. */
-export async function request(method, path, { query = {}, body, signal } = {}) {
+export async function request(method, path, { query = {}, body, signal, isRead = method === "GET" } = {}) {
   if (!hasQuorum() && method === "GET" && QUORUM_READS.test(path)) throw noQuorum("this is not available");
   // Once sent, the write would time out with an unknown outcome.
   if (!hasQuorum() && method !== "GET" && KEY_WRITES.test(path)) throw noQuorum("the change was not sent");
   const headers = {};
   if (token.get()) headers.authorization = `Bearer ${token.get()}`;
-  const unknown = method === "GET" ? "" : "; the change may or may not have been made";
+  const unknown = isRead ? "" : "; the change may or may not have been made";
   let search = queryString(query);
   if (search.length > MAX_QUERY_LENGTH && body === undefined) {
     headers["x-http-method-override"] = method;
@@ -114,6 +114,13 @@ export const send = async (method, path, query, body) =>
 export async function rehearse(path, body, signal) {
   const ended = AbortSignal.any([signal, AbortSignal.timeout(READ_TIMEOUT_MS)]);
   return (await request("POST", path, { body: JSON.stringify({ ...body, dry_run: true }), signal: ended })).json();
+}
+
+/** Asks what the schemas say about keys. */
+export async function describe(query, signal) {
+  const ended = AbortSignal.any([signal, AbortSignal.timeout(READ_TIMEOUT_MS)]);
+  const body = JSON.stringify({ ...query, serializable: !hasQuorum() });
+  return (await request("POST", "/v1/describe", { body, signal: ended, isRead: true })).json();
 }
 
 export const txn = (transaction) => send("POST", "/v1/txn", {}, JSON.stringify(transaction));

@@ -5,6 +5,7 @@ import { diffView } from "./diff.js";
 import { h } from "./dom.js";
 import { count, keyOf, parseKey, plural, sameBytes, showKey, size, valueOf } from "./format.js";
 import { reviewPlan } from "./plan.js";
+import { areSecret, unlessSecret } from "./secrets.js";
 import { canRead, canWrite } from "./session.js";
 import { badge, checkbox, openDialog } from "./widgets.js";
 
@@ -53,13 +54,18 @@ export function compareDialog(source) {
     const rows = await readBoth(source, other(), dialog);
     const different = rows.filter(differs);
     const listed = different.slice(0, MAX_DIFFS);
-    const item = ({ name, here, there }) => [
+    const subjects = listed.map(({ name, here, there }) => ({
+      keys: [source + name, other() + name],
+      versions: [here, there],
+    }));
+    const secrets = await areSecret(subjects, dialog.signal);
+    const item = ({ name, here, there }, isSecret) => [
       h("h3", showKey(name), " ", !(here && there) && badge({ label: `only in ${showKey(here ? source : other())}` })),
-      diffView(here?.value ?? NOTHING, there?.value ?? NOTHING, 1 / listed.length),
+      unlessSecret(isSecret, () => diffView(here?.value ?? NOTHING, there?.value ?? NOTHING, 1 / listed.length)),
     ];
     const items = [];
-    for (const row of listed) {
-      items.push(item(row));
+    for (const [at, row] of listed.entries()) {
+      items.push(item(row, secrets[at]));
       // Large values take a while each, so let the page handle input in between.
       await new Promise((resolve) => setTimeout(resolve));
       dialog.signal.throwIfAborted();

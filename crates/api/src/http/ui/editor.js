@@ -76,7 +76,7 @@ function hexDump(bytes) {
   ];
 }
 
-/** Returns the `element`, an empty container for `actions`, and `load(bytes)`, `value()` and `isDirty()`. */
+/** Returns the `element`, an empty container for `actions`, and `load(bytes)`, `value()`, `focus()` and `isDirty()`. */
 export function createEditor({ isWritable, fileName, onchange, onsave }) {
   /** The saved bytes; those that the text on screen began as, which differ after an upload; and the draft. */
   let [saved, shown, draft] = [new Uint8Array(), null, new Uint8Array()];
@@ -228,6 +228,7 @@ export function createEditor({ isWritable, fileName, onchange, onsave }) {
       show(bytes);
     },
     value: () => draft,
+    focus: () => [reader, input, binary].find((part) => part.checkVisibility())?.focus(),
     isDirty: () => isDirty,
   };
 }

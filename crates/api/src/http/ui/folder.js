@@ -1,4 +1,4 @@
-// The right pane for a folder: its totals, its actions and its recent changes or its largest contents.
+// The right pane for a folder: its totals, its actions, and its settings, its recent changes or its largest contents.
 
 import { get, href, keyHref, poll, send, txn } from "./api.js";
 import { compareDialog, copyDialog } from "./copy.js";
@@ -6,6 +6,7 @@ import { h, icon, patch } from "./dom.js";
 import { count, keyOf, parentOf, plural, showKey, size } from "./format.js";
 import { timeline } from "./history.js";
 import { canRead, canWrite, session } from "./session.js";
+import { settingsTable } from "./settings.js";
 import { exportDialog, importDialog } from "./transfer.js";
 import { undoDialog, undoOutlook } from "./undo.js";
 import { button, empty, facts, failed, loading, notice, openDialog, segmented, table, toast } from "./widgets.js";
@@ -122,7 +123,7 @@ function largest(prefix, signal) {
   return { element, refresh: poll(signal, SIZES_POLL_MS, load, (error) => patch(element, failed(error))) };
 }
 
-export function folderPane(prefix, bySize, { element, changed, signal }) {
+export function folderPane(prefix, query, { element, changed, signal }) {
   if (!canRead(prefix)) {
     element.append(
       paneHead(prefix),
@@ -130,13 +131,15 @@ export function folderPane(prefix, bySize, { element, changed, signal }) {
     );
     return;
   }
-  const [totals, changes] = [
-    h("div"),
-    bySize
-      ? largest(prefix, signal)
-      : timeline({ prefix, title: "Recent changes", changed, folder: parentOf(`${prefix}-`) }, signal),
-  ];
-  const refreshAll = () => [changed, changes.refresh, refresh].forEach((reload) => reload());
+  const hasSettings = prefix.endsWith("/");
+  const tab = query.has("sizes") ? "sizes" : query.has("changes") || !hasSettings ? "changes" : "settings";
+  const totals = h("div");
+  const contents = {
+    settings: () => settingsTable(prefix, () => [changed, refresh].forEach((reload) => reload()), signal),
+    changes: () => timeline({ prefix, title: "Recent changes", changed, folder: parentOf(`${prefix}-`) }, signal),
+    sizes: () => largest(prefix, signal),
+  }[tab]();
+  const refreshAll = () => [changed, contents.refresh, refresh].forEach((reload) => reload());
   const actions = [
     canWrite(prefix) && h("a.button", { href: href("keys", prefix, { new: true }) }, "New key"),
     prefix && button("Compare", () => compareDialog(prefix)),
@@ -146,12 +149,13 @@ export function folderPane(prefix, bySize, { element, changed, signal }) {
     canWrite(prefix) && button("Import", () => importDialog(prefix, refreshAll)),
     canWrite(prefix) && prefix && button("Delete", () => deleteDialog(prefix, refreshAll), { class: "danger-text" }),
   ];
-  const link = (sizes) => href("keys", prefix, { prefix: prefix !== "" && !prefix.endsWith("/"), sizes });
+  const link = (choice) => href("keys", prefix, { prefix: prefix !== "" && !hasSettings, ...choice });
   const tabs = segmented("Contents of the folder", [
-    ["Changes", link(false), !bySize],
-    ["By size", link(true), bySize],
+    ...(hasSettings ? [["Settings", link({}), tab === "settings"]] : []),
+    ["Changes", link({ changes: hasSettings }), tab === "changes"],
+    ["By size", link({ sizes: true }), tab === "sizes"],
   ]);
-  element.append(paneHead(prefix, actions), h("div.pane-tabs", totals, tabs), h("div.pane-scroll", changes.element));
+  element.append(paneHead(prefix, actions), h("div.pane-tabs", totals, tabs), h("div.pane-scroll", contents.element));
   const draw = (keys, bytes) =>
     patch(
       totals,
@@ -166,4 +170,5 @@ export function folderPane(prefix, bySize, { element, changed, signal }) {
   };
   const refresh = poll(signal, POLL_MS, load, () => draw("–", "–"));
   draw("–", "–");
+  return { isDirty: () => contents.isDirty?.() };
 }

@@ -5,7 +5,8 @@
 import { get, hasQuorum, href, keyHref, poll, readKey, writeKey } from "./api.js";
 import { diffView } from "./diff.js";
 import { h, icon, patch } from "./dom.js";
-import { count, keyOf, parseKey, sentence, showKey, size, valueOf } from "./format.js";
+import { count, keyOf, parseKey, sameBytes, sentence, showKey, size, valueOf } from "./format.js";
+import { areSecret, masked, unlessSecret } from "./secrets.js";
 import { canRead, canWrite, session } from "./session.js";
 import { undoDialog } from "./undo.js";
 import {
@@ -42,15 +43,20 @@ async function withValues(key, revision, signal) {
   return change;
 }
 
-async function loadDiff(key, revision, signal) {
+/** With `reveal`, a secret is masked, and that function is called if the user asks for it. */
+async function loadDiff(key, revision, reveal, signal) {
   const { before, after } = await withValues(key, revision, signal);
   if (after?.value_compacted) return notice("warning", "History no longer has this value.");
+  const [isSecret] = reveal
+    ? await areSecret([{ keys: [key], versions: [before, after], revision: revision - 1 }], signal)
+    : [];
   const [old, written] = [before, after].map((version) => (version ? valueOf(version) : NOTHING));
   const [oldType, newType] = [before, after].map((version) => version?.type?.replace("?", "") ?? "none");
   return [
     before && after && oldType !== newType && h("p.soft", `The type has changed from ${oldType} to ${newType}.`),
     before?.value_compacted && notice("warning", "History no longer has the earlier value."),
-    (after || !before.value_compacted) && diffView(old, written),
+    (after || !before.value_compacted) &&
+      (isSecret && !sameBytes(old, written) ? masked("This secret has changed.", reveal) : diffView(old, written)),
   ];
 }
 
@@ -70,6 +76,14 @@ async function loadSchemaDiff(prefix, revision, signal) {
   return notice("warning", "History no longer has this schema.");
 }
 
+/** A clone lacks the handlers of the original. */
+function copyOf(element) {
+  const copy = element.cloneNode(true);
+  const buttons = element.querySelectorAll("button");
+  for (const [at, one] of copy.querySelectorAll("button").entries()) one.onclick = buttons[at].onclick;
+  return copy;
+}
+
 /** The key of a change, or the prefix of its schema. */
 const nameOf = (change) => keyOf(change.schema ? { key: change.schema.prefix } : change);
 
@@ -83,6 +97,7 @@ function restoreDialog(key, revision, done) {
     if (after.value_compacted) throw new Error("history no longer has this value");
     if (after.lease && !current)
       return { body: notice("error", "This version had a lease, and would become permanent."), cancel: "Close" };
+    const [isSecret] = await areSecret([{ keys: [key], versions: [after, current], revision }], dialog.signal);
     const run = async () => {
       const isWritten = await writeKey(key, valueOf(after), current?.mod_revision ?? 0);
       done();
@@ -94,7 +109,10 @@ function restoreDialog(key, revision, done) {
       ? "This writes a new version. The key keeps its current lease."
       : "This creates the key again, without a lease.";
     return {
-      body: [h("p", effect), diffView(current?.value ?? NOTHING, valueOf(after))],
+      body: [
+        h("p", effect),
+        unlessSecret(isSecret, () => diffView(current?.value ?? NOTHING, valueOf(after)), "This is a secret."),
+      ],
       actions: [{ label: "Restore", run }],
     };
   });
@@ -140,9 +158,16 @@ export function timeline({ key, prefix, no_locks, title, changed, folder = "" },
     if (diffs.delete(id)) return draw();
     diffs.set(id, loading());
     draw();
+    await showDiff(id, change, async ({ currentTarget }) => {
+      currentTarget.closest(".change").querySelector("button").focus();
+      await showDiff(id, change, null);
+    });
+  }
+
+  async function showDiff(id, change, reveal) {
     const loaded = change.schema
       ? loadSchemaDiff(change.schema.prefix, change.revision, signal)
-      : loadDiff(keyOf(change), change.revision, signal);
+      : loadDiff(keyOf(change), change.revision, reveal, signal);
     const content = await loaded.catch((failure) => notice("error", sentence(failure.message)));
     if (diffs.has(id)) diffs.set(id, h("div", content));
     draw();
@@ -203,7 +228,7 @@ export function timeline({ key, prefix, no_locks, title, changed, folder = "" },
       subject,
       h("span.change-size", !schema && size((after ?? before).size_bytes)),
       button([icon("chevron"), "Diff"], () => toggleDiff(id, change), attributes),
-      diffs.has(id) && h("div.change-diff", diffs.get(id).cloneNode(true)),
+      diffs.has(id) && h("div.change-diff", copyOf(diffs.get(id))),
     );
   }
 

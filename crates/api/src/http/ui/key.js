@@ -18,6 +18,7 @@ import {
   timeLeft,
 } from "./format.js";
 import { jsonError } from "./json.js";
+import { areSecret, masked } from "./secrets.js";
 import { canRead, canWrite, session } from "./session.js";
 import { undoNow, undoOutlook } from "./undo.js";
 import {
@@ -114,6 +115,17 @@ export function keyPane(key, { element, changed, signal }) {
   let [latestRevision, lastChange, error] = [0, null, null];
   /** The key's `ttl_ms`, `left_ms` and `renewable`; null if it is permanent, or if they cannot be read. */
   let expiry = null;
+  let isSecret = false;
+  let isRevealed = false;
+  const reveal = () => {
+    isRevealed = true;
+    showBase();
+    editor.focus();
+  };
+  const showBase = () => {
+    editor.load(base && (isRevealed || !isSecret) ? base.value : NOTHING);
+    draw();
+  };
   const reload = () => {
     changed();
     refresh();
@@ -133,8 +145,7 @@ export function keyPane(key, { element, changed, signal }) {
   }
 
   function discard() {
-    editor.load(base?.value ?? NOTHING);
-    draw();
+    showBase();
     reload();
   }
 
@@ -172,10 +183,12 @@ export function keyPane(key, { element, changed, signal }) {
     ];
     patch(top, paneHead(key, actions), base && facts("pane-facts", metadata));
     const isBehind = isDirty && latestRevision !== base.mod_revision;
+    const isHidden = isSecret && !isRevealed;
     if (base)
       patch(
         state,
         outdated("This key is", error),
+        isHidden && masked("This is a secret.", reveal),
         isBehind &&
           notice(
             "warning",
@@ -190,7 +203,7 @@ export function keyPane(key, { element, changed, signal }) {
           ? empty("file", "This key does not exist", "If it was deleted, History can restore it.")
           : loading(),
       );
-    editor.element.hidden = !base;
+    editor.element.hidden = !base || isHidden;
     if (!isWritable) return;
     patch(
       editor.actions,
@@ -204,11 +217,12 @@ export function keyPane(key, { element, changed, signal }) {
     [latestRevision, error] = [latest?.mod_revision ?? 0, null];
     if ((base === undefined || base?.isPartial || latestRevision !== (base?.mod_revision ?? 0)) && !editor.isDirty()) {
       const found = latestRevision ? await readKey(key, signal) : null;
+      const [isMarked] = await areSecret([{ keys: [key], versions: [found] }], signal);
       // The user may have begun to type meanwhile.
       if (!editor.isDirty()) {
+        isSecret = isMarked;
         [base, latestRevision] = [found, found?.mod_revision ?? 0];
-        editor.load(found?.value ?? NOTHING);
-        draw();
+        showBase();
         [lastChange] = (await get("/v1/history", { key, limit: 1 }, signal)).changes;
       }
     }
@@ -237,6 +251,7 @@ export function newKeyPane(source, isCopy, { element, changed, signal }) {
   const editor = createEditor({ isWritable: true, fileName: "value", onchange() {}, onsave: create });
   const submit = button("Create key", create, { class: "primary", disabled: isCopy });
   const report = (error) => patch(messages, notice("error", sentence(error.message)));
+  const mask = h("div.contents");
   let needsTtl = false;
 
   async function create() {
@@ -274,6 +289,7 @@ export function newKeyPane(source, isCopy, { element, changed, signal }) {
     h("label.field", h("span", "Name ", h("small", "Slashes make folders, and \\xNN is any byte.")), name),
     h("label.field", h("span", "TTL ", h("small", "Deletes the key after a time such as 30s, 10m or 2h.")), ttl),
     messages,
+    mask,
     editor.element,
   );
   name.focus();
@@ -282,8 +298,14 @@ export function newKeyPane(source, isCopy, { element, changed, signal }) {
     const found = await readKey(source, signal);
     if (!found) throw new Error("the key to copy does not exist");
     needsTtl = Boolean(found.lease);
-    editor.load(found.value);
-    editor.element.hidden = submit.disabled = false;
+    const [isSecret] = await areSecret([{ keys: [source], versions: [found] }], signal);
+    const show = () => {
+      mask.replaceChildren();
+      editor.load(found.value);
+      editor.element.hidden = submit.disabled = false;
+    };
+    if (isSecret) mask.append(masked("The value to copy is a secret.", show));
+    else show();
   };
   if (isCopy) copy().catch(report);
   return { isDirty: editor.isDirty };

@@ -1,7 +1,8 @@
 // The view Keys: the tree on the left, and a folder, a key or a new key on the right.
 //
 // A path that is empty or ends with a slash is a folder. The parameters `key` and `prefix` override that. With `new`,
-// the pane creates a key in the folder, and with `duplicate`, a copy of the key. `sizes` sorts a folder by size.
+// the pane creates a key in the folder, and with `duplicate`, a copy of the key. A folder shows its settings, or
+// else its `changes` or its `sizes`.
 
 import { href } from "./api.js";
 import { h, icon } from "./dom.js";
@@ -30,7 +31,7 @@ export function keysView(root, route, signal) {
     newKey.href = href("keys", isFolder ? key : parentOf(key), { new: true });
     const context = { element, changed: tree.refresh, signal: AbortSignal.any([signal, closer.signal]) };
     if (query.has("new") || query.has("duplicate")) pane = newKeyPane(key, query.has("duplicate"), context);
-    else pane = isFolder ? folderPane(key, query.has("sizes"), context) : keyPane(key, context);
+    else pane = isFolder ? folderPane(key, query, context) : keyPane(key, context);
     tree.select(key, isFolder);
   }
 

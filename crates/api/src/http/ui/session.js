@@ -1,7 +1,7 @@
 // What all views share: the user's permissions, the node's clock, and the latest status of the cluster.
 
 export const session = {
-  /** The response of /v1/whoami, with `read` and `write`: the prefixes that the user may use. */
+  /** @type {any} The response of /v1/whoami, with `read` and `write`: the prefixes that the user may use. */
   me: null,
   /** The response of /v1/cluster, or the error of the latest request for it. */
   cluster: null,

@@ -1,0 +1,91 @@
+// @ts-check
+// The rollouts of a folder of settings that are running or have stopped.
+
+import { get, poll } from "./api.js";
+import { h, patch } from "./dom.js";
+import { count, sentence, showKey, textToKey } from "./format.js";
+import { readableParts, readFolder } from "./settings-model.js";
+import { badge, outdated, table } from "./widgets.js";
+
+const POLL_MS = 2000;
+
+/** @type {Record<string, string>} */
+const TONES = {
+  current: "ok",
+  trying: "accent",
+  running: "accent",
+  held: "warning",
+  unhealthy: "error",
+  stopped: "error",
+};
+
+/**
+ * @typedef {{ name: string, revision: number, state: string, reason: string }} Instance
+ * @typedef {{ state: string, reason: string, good_revision: number, instances: Instance[] }} Progress
+ */
+
+/**
+ * The prefix of the settings that a key of a rollout names.
+ * @param {string | null} text
+ */
+function prefixIn(text) {
+  try {
+    return textToKey(JSON.parse(text ?? "").prefix);
+  } catch {
+    return "";
+  }
+}
+
+/**
+ * @param {string} name
+ * @param {Progress} progress
+ */
+function rolloutElement(name, { state, reason, good_revision, instances }) {
+  const rows = instances.map((instance) => ({
+    cells: [
+      instance.name,
+      count(instance.revision),
+      [
+        badge({ label: instance.state, tone: TONES[instance.state] }),
+        !reason.endsWith(instance.reason) && ` ${instance.reason}`,
+      ],
+    ],
+  }));
+  return h(
+    "section.rollout",
+    { "data-key": name },
+    h("h3", `Rollout ${showKey(name)} `, badge({ label: state, tone: TONES[state] })),
+    h("p.soft", sentence(reason), good_revision > 0 && ` The last good revision is ${count(good_revision)}.`),
+    table(`Instances of ${showKey(name)}`, ["Instance", "Revision", "State"], rows),
+  );
+}
+
+/**
+ * @param {string} prefix
+ * @param {AbortSignal} signal
+ */
+export function rollouts(prefix, signal) {
+  const element = h("div");
+  const listings = new Map();
+  const load = async () => {
+    const names = new Set();
+    for (const part of readableParts("rollouts/")) {
+      const listing = await readFolder(part, listings.get(part), signal);
+      listings.set(part, listing);
+      // A rollout without instances is of no interest.
+      for (const { key, text } of listing.pairs) {
+        const [, name] = /^rollouts\/([^/]+)\/instances\//.exec(key) ?? [];
+        if (name && prefixIn(text) && prefix.startsWith(prefixIn(text))) names.add(name);
+      }
+    }
+    const shown = [];
+    for (const name of names) {
+      /** @type {Progress} */
+      const progress = await get("/v1/rollout", { name }, signal);
+      if (progress.state !== "finished") shown.push(rolloutElement(name, progress));
+    }
+    patch(element, shown);
+  };
+  const failed = (/** @type {Error} */ error) => patch(element, outdated("The rollouts are", error));
+  return { element, refresh: poll(signal, POLL_MS, load, failed) };
+}
