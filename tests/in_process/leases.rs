@@ -1,5 +1,6 @@
 //! Leases and request ids work through every node and survive leader changes.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
@@ -81,18 +82,21 @@ async fn a_request_is_deduplicated_after_failovers_restarts_and_snapshots() {
 /// Opens so many unread watches that their responses exceed what one connection can buffer.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lease_survives_beside_a_thousand_unread_watches() {
-    let cluster = Cluster::three().await;
+    let cluster = Cluster::start(1, &[]).await;
     let client = client(&cluster);
-    let ttl = Duration::from_secs(2);
-    let lease = Client::from(client.clone()).lease(ttl).await.expect("a lease");
     let watches = stream::iter(0..1000).map(async |_| {
         let mut watch = client.watch(v1::WatchRequest { key: "k".to_owned(), ..Default::default() });
         watch.next().await.expect("the watch begins");
         watch
     });
     let _unread: Vec<_> = watches.buffer_unordered(20).collect().await;
-    let begun = Instant::now();
-    while begun.elapsed() < 2 * ttl {
+
+    // A renewal behind those responses would never arrive, so the test waits for two, however long they take.
+    let ttl = Duration::from_secs(12);
+    let lease = Client::from(client.clone()).lease(ttl).await.expect("a lease");
+    let mut renewals = BTreeSet::new();
+    while renewals.len() < 3 {
+        renewals.insert(lease.until());
         let set = v1::SetRequest { key: "k".to_owned(), value: "v".repeat(20_000), ..Default::default() };
         client.set(set).await.expect("the write succeeds");
         assert!(lease.is_held(), "the lease must still be held");

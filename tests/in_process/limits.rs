@@ -15,7 +15,7 @@ async fn reads_back(cluster: &Cluster, key: &str, value: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_value_larger_than_the_first_segments_is_stored_and_holds_up_no_other() {
     let flags = [("max-value-bytes", "8MiB"), ("max-request-bytes", "9MiB"), ("request-timeout", "60s")];
-    let cluster = Cluster::with(3, 3, &flags).await;
+    let cluster = Cluster::start(3, &flags).await;
     let large = "x".repeat(8 * MIB);
     let small = async {
         for round in 0..30 {
