@@ -136,6 +136,9 @@ pub struct Record {
     pub good: Mark,
     /// The newest settings that an instance has seen.
     pub latest: Mark,
+    /// Whether a version between `good` and `latest` has failed, and nobody has asked to retry since.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_failed: bool,
     /// The attempts that are under way or have failed, while they [matter](Board::matters).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub attempts: Vec<Attempt>,
@@ -286,6 +289,13 @@ impl Board {
         self.instances.values().any(|presence| presence.phase == Phase::Healthy && presence.loaded == version)
     }
 
+    /// Whether the prefix has failed since it was last good. A later version may still have the value that was at fault.
+    pub fn has_failed(&self) -> bool {
+        let is_of_prefix = |attempt: &&Attempt| attempt.suspects.overrides.is_empty();
+        self.record.as_ref().is_some_and(|record| record.has_failed)
+            || self.attempts().filter(is_of_prefix).any(|attempt| self.failure(attempt).is_some())
+    }
+
     /// Whether an attempt holds back an instance that would go from its `good` settings to `target`.
     pub fn holds_back(&self, attempt: &Attempt, target: &Layers, good: &Layers) -> bool {
         // If each instance could blame its own overrides, a bad change of the prefix would reach all of them.
@@ -334,6 +344,7 @@ impl Board {
     pub fn retried(&self) -> Option<Record> {
         let mut record = self.record.clone()?;
         record.attempts.retain(|attempt| self.failure(attempt).is_none());
+        record.has_failed = false;
         (Some(&record) != self.record.as_ref()).then_some(record)
     }
 }

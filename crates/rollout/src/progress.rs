@@ -70,7 +70,7 @@ pub enum Standing {
     Waiting,
     /// It does not take them, because they have failed or are invalid.
     Held,
-    /// It is unhealthy on them.
+    /// It is unhealthy on them, or while it is held.
     Unhealthy,
 }
 
@@ -150,7 +150,9 @@ impl Board {
             (Phase::Trying, _) => (Standing::Trying, ""),
             (Phase::Starting | Phase::Settling, _) => (Standing::Starting, ""),
             (Phase::Healthy, _) if presence.layers == target => (Standing::Current, ""),
-            (Phase::Unhealthy(why), _) if presence.layers == target => (Standing::Unhealthy, why.as_str()),
+            (Phase::Unhealthy(why), _) if presence.layers == target || failure.is_some() => {
+                (Standing::Unhealthy, why.as_str())
+            }
             (Phase::Healthy | Phase::Unhealthy(_), problem) => match (failure, problem) {
                 (Some((_, why)), _) => (Standing::Held, why.as_str()),
                 (None, Some(problem)) if !problem.layers.contradicts(present) => {

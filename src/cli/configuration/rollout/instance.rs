@@ -247,9 +247,16 @@ impl<C: Clone + PartialEq> Instance<C> {
             Some(Condition::Starting { is_passing, .. }) => {
                 facts.has_turn && self.fallback.is_some() && !is_passing
             }
-            Some(Condition::Unhealthy { .. } | Condition::Exited { .. }) => false,
+            Some(Condition::Unhealthy { .. }) => self.fallback.is_none() && Self::is_doubtful(facts),
+            Some(Condition::Exited { .. }) => false,
         };
         is_ready && matches!(gate, Gate::Open | Gate::Recorded)
+    }
+
+    /// Whether the target may have a value that has failed, so that even an unhealthy program must try it alone.
+    fn is_doubtful(facts: &Facts<'_, C>) -> bool {
+        Self::view(facts)
+            .is_some_and(|(target, board)| board.has_failed() && !board.has_tested(target.layers.base))
     }
 
     /// Whether no other instance serves yet, but one is about to.
@@ -282,7 +289,8 @@ impl<C: Clone + PartialEq> Instance<C> {
             Some(Condition::Exited { .. }) => Action::Exit,
             // If it became unhealthy during another's attempt, perhaps from the added load, it awaits the verdict.
             Some(Condition::Unhealthy { since, .. })
-                if is_open || gate == Gate::Busy && *since <= facts.changed_at =>
+                if (is_open || gate == Gate::Busy && *since <= facts.changed_at)
+                    && !Self::is_doubtful(facts) =>
             {
                 Action::Force
             }
@@ -349,11 +357,13 @@ impl<C: Clone + PartialEq> Instance<C> {
                 prefix: self.prefix.clone(),
                 good: good.mark(),
                 latest: target.mark(),
+                has_failed: false,
                 attempts: Vec::new(),
             }
         });
         if record.latest.version != target.layers.base {
             record.latest = target.mark();
+            record.has_failed = board.has_failed();
         }
         record
             .attempts
@@ -390,6 +400,7 @@ impl<C: Clone + PartialEq> Instance<C> {
 
         if is_proven && self.has_finished(&record, board) {
             record.good = record.latest;
+            record.has_failed = false;
         }
         (board.record.as_ref() != Some(&record)).then_some(record)
     }

@@ -162,6 +162,28 @@ fn not_even_a_broken_instance_takes_what_has_failed_until_a_retry() {
 }
 
 #[test]
+fn after_a_failure_unhealthy_instances_try_the_next_change_one_at_a_time() {
+    let mut scene = Scene::three();
+    let bad = settings(2, None, "bad");
+    scene.fail(0, &bad);
+    let down = unhealthy(SECOND);
+    scene.step(1, &bad, &down, false);
+    assert_eq!(scene.board.progress(&bad.layers).instances[1].state, Standing::Unhealthy);
+
+    for (next, works) in [(settings(3, None, "still bad"), false), (settings(4, None, "corrected"), true)] {
+        for at in 0..3 {
+            assert_eq!(scene.step(at, &next, &down, false).action, Action::Keep);
+        }
+        assert!(matches!(scene.step(0, &next, &down, false).action, Action::Try { .. }));
+        assert_eq!(scene.step(1, &next, &down, false).action, Action::Keep);
+        let verdict = scene.step(0, &next, if works { &Condition::Healthy } else { &down }, false).action;
+        assert_eq!(matches!(verdict, Action::GoBack(_)), !works);
+        assert_eq!(scene.step(1, &next, &down, false).action == Action::Force, works);
+    }
+    assert!(!scene.board.has_failed(), "the correction has become good");
+}
+
+#[test]
 fn an_undo_restarts_nothing_and_ends_the_stop() {
     let mut scene = Scene::three();
     scene.fail(0, &settings(2, None, "bad"));
