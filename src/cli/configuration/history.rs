@@ -389,10 +389,9 @@ fn changes(args: &HistoryArgs) -> Result<(), Failure> {
             }
             if detail != Detail::None {
                 let of_keys = page.changes.iter_mut().filter(|change| change.schema.is_none());
-                let sides = of_keys.map(|change| Sides {
-                    keys: vec![Bytes::copy_from_slice(change.raw_key())],
-                    revision: change.revision - 1,
-                    versions: [change.before.as_mut(), change.after.as_mut()],
+                let sides = of_keys.map(|change| {
+                    let key = Bytes::copy_from_slice(change.raw_key());
+                    Sides::past(key, [change.before.as_mut(), change.after.as_mut()])
                 });
                 args.secrets.mask(&client, sides.collect(), &[]).await?;
             }
@@ -543,10 +542,11 @@ pub fn diff(args: &DiffArgs) -> Result<(), Failure> {
                 let rest = diff.raw_key().strip_prefix(&prefix[..]).unwrap_or_default();
                 !args.exclusions.names().covers(&[&prefix[..]], rest)
             });
-            let sides = page.diffs.iter_mut().map(|diff| Sides {
-                keys: vec![Bytes::copy_from_slice(diff.raw_key())],
-                revision: page.from_revision,
-                versions: [diff.before.as_mut(), diff.after.as_mut()],
+            let sides = page.diffs.iter_mut().map(|diff| {
+                Sides::past(
+                    Bytes::copy_from_slice(diff.raw_key()),
+                    [diff.before.as_mut(), diff.after.as_mut()],
+                )
             });
             args.secrets.mask(&client, sides.collect(), &[]).await?;
             match format {

@@ -7,10 +7,12 @@ use clap::Args;
 use lograft_client::{Client, Error, RawClient, Reason, v1};
 use lograft_document::Schema;
 use lograft_import::shared_prefix;
-use lograft_types::MAX_APPLIED_KEYS;
 
 /// The size of the keys in one request, which is well below the default limit of a node.
 const REQUEST_BYTES: usize = 256 << 10;
+
+/// Fewer than a node accepts, so that even a complex schema is answered within the timeout.
+const REQUEST_KEYS: usize = 2000;
 
 /// The flag that turns the masks off.
 #[derive(Clone, Copy, Debug, Default, Args)]
@@ -24,9 +26,17 @@ pub struct Reveal {
 pub(super) struct Sides<'a> {
     /// The keys at which these values are, were or will be. A copy has its source and its target.
     pub(super) keys: Vec<Bytes>,
-    /// The revision of the earlier side; 0 for the present.
+    /// When the earlier value was written, if past schemas count too; otherwise 0.
     pub(super) revision: u64,
     pub(super) versions: [Option<&'a mut v1::KeyVersion>; 2],
+}
+
+impl<'a> Sides<'a> {
+    /// Two versions of a key in the history.
+    pub(super) fn past(key: Bytes, versions: [Option<&'a mut v1::KeyVersion>; 2]) -> Self {
+        let revision = versions.iter().flatten().map(|version| version.mod_revision).min().unwrap_or(0);
+        Self { keys: vec![key], revision, versions }
+    }
 }
 
 impl Reveal {
@@ -69,7 +79,7 @@ impl Reveal {
 async fn are_secret(client: &RawClient, keys: &[v1::DescribedKey]) -> Result<Vec<bool>, Error> {
     let longest = keys.iter().map(|key| key.key_bytes.len() + key.r#type.len()).max().unwrap_or(1);
     let mut secrets = Vec::with_capacity(keys.len());
-    for chunk in keys.chunks((REQUEST_BYTES / longest.max(1)).clamp(1, MAX_APPLIED_KEYS)) {
+    for chunk in keys.chunks((REQUEST_BYTES / longest.max(1)).clamp(1, REQUEST_KEYS)) {
         let request = v1::DescribeRequest { keys: chunk.to_vec(), secrets_only: true, ..Default::default() };
         match client.describe(&request).await {
             Ok(response) => secrets.extend(response.descriptions.iter().map(|found| found.secret)),

@@ -89,10 +89,13 @@ async fn a_secret_stays_masked_in_the_history_after_it_has_left_the_schema() {
     let lab = Lab::with_secrets().await;
     lab.write("open.json", r#"{"properties": {"limit": {}}}"#);
     lab.write("next.yaml", "limit: 4711");
-    let before = lab.client.set("other", "").await.unwrap();
-    lab.output("import next.yaml --prefix app/ --schema open.json --prune --yes").await;
+    lab.client.set("canary/a/password", "horse-2").await.unwrap();
+    lab.output("schema set app/ open.json").await;
+    let unmarked = lab.client.set("other", "").await.unwrap();
+    lab.output("import next.yaml --prefix app/ --prune --yes").await;
     lab.masks("history --prefix app/ --diff", "4711").await;
-    lab.masks(&format!("diff --prefix app/ --from {before}"), "4711").await;
+    lab.masks("history --prefix canary/ --values", "canary/a/password").await;
+    lab.masks(&format!("diff --prefix app/ --from {unmarked}"), "4711").await;
 
     lab.client.set("app/password", "public").await.unwrap();
     assert!(lab.output("history app/password --values --limit 1").await.contains("public"));
@@ -142,6 +145,8 @@ async fn a_watch_can_ask_who_has_made_a_change_and_why() {
         lab.output(&format!("{watch} -- {show}")).await,
         "SET|ann|for the $(sale)\n now\nDELETE|ann|\n"
     );
+    let debounced = lab.output(&format!("{watch} --debounce 10ms -- {show}")).await;
+    assert_eq!(debounced, "DELETE|ann|\n");
     let printed = lab.output(&format!("{watch} --authors")).await;
     assert!(printed.starts_with("SET by ann: for the $(sale)\\n"), "{printed}");
     assert!(printed.ends_with("now\napp/limit\n20\nDELETE by ann\napp/limit\n"), "{printed}");

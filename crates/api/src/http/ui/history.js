@@ -48,7 +48,7 @@ async function loadDiff(key, revision, reveal, signal) {
   const { before, after } = await withValues(key, revision, signal);
   if (after?.value_compacted) return notice("warning", "History no longer has this value.");
   const [isSecret] = reveal
-    ? await areSecret([{ keys: [key], versions: [before, after], revision: revision - 1 }], signal)
+    ? await areSecret([{ keys: [key], versions: [before, after], revision: (before ?? after).mod_revision }], signal)
     : [];
   const [old, written] = [before, after].map((version) => (version ? valueOf(version) : NOTHING));
   const [oldType, newType] = [before, after].map((version) => version?.type?.replace("?", "") ?? "none");

@@ -8,7 +8,8 @@ import { button } from "./widgets.js";
 export const MASK = "••••••••";
 
 /**
- * The values that are shown together, and so are masked together. `revision` is that of the earliest one.
+ * The values that are shown together, and so are masked together. In the history, `revision` is the one that
+ * has written the earliest.
  * @typedef {{ keys: string[], versions: ({ type?: string } | null | undefined)[], revision?: number }} Subject
  */
 
