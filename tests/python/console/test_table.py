@@ -44,8 +44,8 @@ def row(name):
 
 def save(page, label, message=""):
     page.find("dialog .preview")
-    page.find("dialog input").send_keys(message)
-    page.press(label)
+    assert page.text("dialog .primary") == label
+    page.find("dialog input").send_keys(message + Keys.ENTER)
     page.wait_until_gone("dialog")
 
 
@@ -113,6 +113,37 @@ def test_nulls_and_missing_settings_are_written_as_the_service_reads_them(page, 
     assert document == {"limit": 10, "level": "info", "express": True, "keep_days": None, "tls": {"ca_file": "8080"}}
 
 
+def test_a_slip_is_named_and_pasted_lines_and_an_empty_text_are_kept(page, cluster):
+    request = {"files": [{"name": "a.yaml", "text": "{ca: none, origins: [a], note: null}"}], "prefix": "plain/"}
+    cluster.http("POST", "/v1/import", request)
+    open_table(page, "plain/")
+    page.type(field("note"), "x" + Keys.BACKSPACE)
+    page.type(field("ca"), "")
+    page.browser.execute_cdp_cmd("Input.insertText", {"text": "BEGIN\nEND\n"})
+    page.type(field("origins"), '["a"],' + Keys.ENTER)
+    page.wait_for_text("dialog .notice", "the new one is not")
+    save(page, "Save 3 changes")
+    document = json.loads(cluster.run("export", "--prefix", "plain/", "--format", "nested-json"))
+    assert document == {"ca": "BEGIN\nEND\n", "note": "", "origins": '["a"],'}
+
+
+def test_a_subfolder_has_its_own_overrides_and_follows_other_clients(page, cluster):
+    store(cluster, "nested/", overrides="nested-canary/")
+    cluster.set_many({"nested-canary/a/db/host": "other", "nested-canary/a/limit": "1"})
+    open_table(page, "nested/db/")
+    page.wait_for_text(f"{row('host')} .overrides", "other")
+    assert page.texts(".setting-name code") == ["host", "password", "pool_size"]
+    changes = [{"key": "nested/db/pool_size", "delete": True}, {"key": "nested/db/extra", "value": "1"}]
+    cluster.http("POST", "/v1/apply", {"changes": changes})
+    page.find(f"{row('pool_size')}.unset")
+
+    page.type(field("pool_size"), "5" + Keys.ENTER)
+    page.find("dialog .preview")
+    cluster.set("nested/db/pool_size", "6")
+    page.press("Save 1 change")
+    page.wait_for_text(".conflict", "6")
+
+
 def test_a_conflict_loses_neither_change(page, cluster):
     store(cluster, "shared/")
     open_table(page, "shared/")
@@ -147,7 +178,10 @@ def test_a_secret_is_on_no_page_until_it_is_revealed(page, cluster):
     open_table(page, "vault/")
     page.press("Replace db/password")
     assert not page.all(".settings-bar .primary")
+    page.type(field("db/password"), "old-horse-2")
+    assert page.find(field("db/password")).get_property("value") == "old-horse-2"
     page.type(field("db/password"), "new-pony")
+    assert page.find(field("db/password")).value_of_css_property("-webkit-text-security") == "disc"
     page.press("Review 1 change…")
     page.find("dialog .masked")
     assert not shows(page, "horse")
@@ -156,6 +190,10 @@ def test_a_secret_is_on_no_page_until_it_is_revealed(page, cluster):
     assert cluster.get("vault/db/password") == b"new-pony"
     page.find(f"{row('db/password')} .setting-value .mask")
     assert not shows(page, "pony")
+    page.press("Override… db/password")
+    page.find("#override-value")
+    assert not shows(page, "pony")
+    page.press("Cancel")
     page.press("Reveal db/password")
     page.wait_for_text(".overrides", "canary-horse")
 
@@ -192,7 +230,7 @@ def test_ten_thousand_keys_without_a_schema_are_paged_and_stay_text(page, cluste
     page.find(field("00100"))
     page.type(".settings input[type=search]", "I")
     page.wait_for_text(".settings-bar", "3 settings")
-    assert len(page.all(".settings tbody input")) == 1
+    assert len(page.all(".settings tbody textarea")) == 1
     assert HOSTILE in page.text(".settings tbody")
     assert "taken over" not in page.browser.title
 
@@ -211,13 +249,16 @@ def test_a_reader_gets_no_controls_and_a_stopped_rollout_shows_its_instances(pag
         try:
             status = cluster.command("rollout", "status", "rolled", "--wait")
             until("the instance", lambda: subprocess.run(status, capture_output=True, check=False).returncode == 0)
+            turn = cluster.join_lock("rollouts/rolled/turn", "holder")
             cluster.set("rolled/limit", "0")
             with cluster.auth():
                 token = cluster.add_user("reader", "--read", "rolled/", "--read", "rollouts/rolled/")
                 open_table(page, "rolled/", token=token)
                 page.wait_for_text(".rollout", "api-1")
+                page.wait_for_text(".rollout h3", "running")
                 assert not page.all(".settings tbody :is(input, select, textarea)")
                 assert page.texts(".settings tbody .button") == ["Reveal"]
+            cluster.http("DELETE", f"/v1/leases/{turn}")
             page.wait_for_text(".rollout", "has failed on api-1")
             page.review("table-rollout")
             cluster.set("rolled/limit", "10")

@@ -134,8 +134,12 @@ export function folderPane(prefix, query, { element, changed, signal }) {
   const hasSettings = prefix.endsWith("/");
   const tab = query.has("sizes") ? "sizes" : query.has("changes") || !hasSettings ? "changes" : "settings";
   const totals = h("div");
+  const listeners = {
+    changed: () => [changed, refresh].forEach((reload) => reload()),
+    tooLarge: () => query.has("settings") || location.replace(link({ changes: true })),
+  };
   const contents = {
-    settings: () => settingsTable(prefix, () => [changed, refresh].forEach((reload) => reload()), signal),
+    settings: () => settingsTable(prefix, listeners, signal),
     changes: () => timeline({ prefix, title: "Recent changes", changed, folder: parentOf(`${prefix}-`) }, signal),
     sizes: () => largest(prefix, signal),
   }[tab]();
@@ -151,7 +155,7 @@ export function folderPane(prefix, query, { element, changed, signal }) {
   ];
   const link = (choice) => href("keys", prefix, { prefix: prefix !== "" && !hasSettings, ...choice });
   const tabs = segmented("Contents of the folder", [
-    ...(hasSettings ? [["Settings", link({}), tab === "settings"]] : []),
+    ...(hasSettings ? [["Settings", link({ settings: true }), tab === "settings"]] : []),
     ["Changes", link({ changes: hasSettings }), tab === "changes"],
     ["By size", link({ sizes: true }), tab === "sizes"],
   ]);

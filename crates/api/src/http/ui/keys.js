@@ -1,8 +1,8 @@
 // The view Keys: the tree on the left, and a folder, a key or a new key on the right.
 //
 // A path that is empty or ends with a slash is a folder. The parameters `key` and `prefix` override that. With `new`,
-// the pane creates a key in the folder, and with `duplicate`, a copy of the key. A folder shows its settings, or
-// else its `changes` or its `sizes`.
+// the pane creates a key in the folder, and with `duplicate`, a copy of the key. A folder shows its `settings`,
+// its `changes` or its `sizes`: by default the first, unless it is too large for that.
 
 import { href } from "./api.js";
 import { h, icon } from "./dom.js";

@@ -67,10 +67,13 @@ function rolloutElement(name, { state, reason, good_revision, instances }) {
 export function rollouts(prefix, signal) {
   const element = h("div");
   const listings = new Map();
+  let isQuiet = false;
   const load = async () => {
     const names = new Set();
+    let hasChanged = false;
     for (const part of readableParts("rollouts/")) {
       const listing = await readFolder(part, listings.get(part), signal);
+      hasChanged ||= listing !== listings.get(part);
       listings.set(part, listing);
       // A rollout without instances is of no interest.
       for (const { key, text } of listing.pairs) {
@@ -78,14 +81,24 @@ export function rollouts(prefix, signal) {
         if (name && prefixIn(text) && prefix.startsWith(prefixIn(text))) names.add(name);
       }
     }
+    // The instances report a change of the settings as soon as they have noticed it.
+    if (isQuiet && !hasChanged) return;
+    isQuiet = false;
     const shown = [];
     for (const name of names) {
-      /** @type {Progress} */
-      const progress = await get("/v1/rollout", { name }, signal);
-      if (progress.state !== "finished") shown.push(rolloutElement(name, progress));
+      /** @type {Progress | undefined} */
+      const progress = await get("/v1/rollout", { name }, signal).catch((/** @type {{ status: number }} */ error) => {
+        if (error.status !== 403) throw error;
+      });
+      if (progress && progress.state !== "finished") shown.push(rolloutElement(name, progress));
     }
     patch(element, shown);
+    isQuiet = !shown.length;
   };
-  const failed = (/** @type {Error} */ error) => patch(element, outdated("The rollouts are", error));
+  /** @param {Error} error */
+  const failed = (error) => {
+    isQuiet = false;
+    patch(element, outdated("The rollouts are", error));
+  };
   return { element, refresh: poll(signal, POLL_MS, load, failed) };
 }

@@ -83,14 +83,20 @@ export function createControl(description, stored, value, attributes) {
     );
   }
 
-  const typing = { ...attributes, placeholder, spellcheck: "false", autocomplete: "off", autocapitalize: "off" };
-  const isNested = others.some((type) => ["array", "object", "JSON"].includes(type));
-  if (isNested || stored?.text?.includes("\n")) {
-    const lines = (stored?.text ?? "").split("\n").reduce((sum, line) => sum + 1 + Math.floor(line.length / 40), 0);
-    return h("textarea", { ...typing, rows: Math.min(lines, MAX_ROWS) });
-  }
-  // An input for numbers would refuse 0xFF, and could round a large integer.
-  return h("input", typing);
+  // An input would drop the line breaks of a pasted certificate. One for numbers would refuse 0xFF, and could round.
+  const typing = { placeholder, spellcheck: "false", autocomplete: "off", autocapitalize: "off" };
+  return h("textarea", { ...attributes, ...typing, rows: Math.min(stored?.text?.split("\n").length ?? 1, MAX_ROWS) });
+}
+
+/**
+ * Whether a key in a control asks to review: Ctrl+S, or Enter unless the text has several lines.
+ * @param {KeyboardEvent} event
+ */
+export function isSubmit({ key, target, ctrlKey, metaKey, shiftKey, isComposing }) {
+  if (ctrlKey || metaKey) return key === "s" || key === "Enter";
+  const isOneLine =
+    (target instanceof HTMLTextAreaElement || target instanceof HTMLInputElement) && !target.value.includes("\n");
+  return key === "Enter" && isOneLine && !shiftKey && !isComposing;
 }
 
 /**

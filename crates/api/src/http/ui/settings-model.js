@@ -1,7 +1,7 @@
 // @ts-check
 // The rows of the table of settings: the keys of a folder, those that its schema names, and their overrides.
 
-import { describe, get } from "./api.js";
+import { ApiError, describe, get } from "./api.js";
 import { asText } from "./diff.js";
 import { count, decode, keyOf, keyToBytes, size, textToKey, valueOf as valueIn } from "./format.js";
 import { now, session } from "./session.js";
@@ -42,7 +42,7 @@ export function readableParts(prefix) {
 }
 
 /**
- * Reads the keys with a prefix at one revision. Returns `known` if they have not changed since.
+ * Reads the keys with a prefix, in no order. Returns `known` if they have not changed since.
  * @param {string} prefix
  * @param {Listing | undefined} known
  * @param {AbortSignal} signal
@@ -50,29 +50,37 @@ export function readableParts(prefix) {
  */
 export async function readFolder(prefix, known, signal) {
   const { keys, size_bytes, header } = await get("/v1/tree", { prefix, limit: 1 }, signal);
-  if (keys > MAX_KEYS || size_bytes > MAX_BYTES)
-    throw new Error(`a table can have ${count(MAX_KEYS)} keys and ${size(MAX_BYTES)}: choose a smaller folder`);
-  if (known && known.pairs.length === keys && known.revision <= header.revision) {
-    const query = { prefix, min_mod_revision: known.revision + 1, keys_only: true, limit: 1 };
-    if (!(await get("/v1/kv", query, signal)).kvs.length) return known;
+  if (keys > MAX_KEYS || size_bytes > MAX_BYTES) {
+    const message = `a table can have ${count(MAX_KEYS)} keys and ${size(MAX_BYTES)}: choose a smaller folder`;
+    throw new ApiError(413, { message, reason: "REQUEST_TOO_LARGE" });
   }
+  if (known && known.revision <= header.revision) {
+    const written = await readSince(prefix, known.revision, signal);
+    const pairs = new Map([...known.pairs, ...written.pairs].map((pair) => [pair.key, pair]));
+    // A deletion shows only in the number of keys.
+    if (pairs.size === keys) return written.pairs.length ? { ...written, pairs: [...pairs.values()] } : known;
+  }
+  return readSince(prefix, 0, signal);
+}
 
+/**
+ * Reads the keys that were written after a revision.
+ * @param {string} prefix
+ * @param {number} since
+ * @param {AbortSignal} signal
+ * @returns {Promise<Listing>}
+ */
+async function readSince(prefix, since, signal) {
   /** @type {Pair[]} */
   const pairs = [];
   for (let revision; ; ) {
+    const query = { prefix, min_mod_revision: since + 1, start_after: pairs.at(-1)?.key, large_page: true };
     /** @type {any} */
-    const page = await get("/v1/kv", { prefix, revision, start_after: pairs.at(-1)?.key, large_page: true }, signal);
+    const page = await get("/v1/kv", { ...query, revision }, signal);
     for (const kv of page.kvs) {
       const value = valueIn(kv);
-      const { type = "", mod_revision, lease } = kv;
-      pairs.push({
-        key: keyOf(kv),
-        value,
-        text: asText(value),
-        type,
-        revision: mod_revision,
-        isLeased: Boolean(lease),
-      });
+      const metadata = { type: kv.type ?? "", revision: kv.mod_revision, isLeased: Boolean(kv.lease) };
+      pairs.push({ key: keyOf(kv), value, text: asText(value), ...metadata });
     }
     revision ??= page.header.revision;
     if (!page.more) return { pairs, revision };
@@ -188,6 +196,7 @@ export class Settings {
       const isSame = row.stored?.text === pair.text && (!pair.type || kindOf(pair.type) === kindOf(row.stored.type));
       if (!isSame) row.overrides.push({ ...pair, folder: this.#folderOf(pair.key) });
     }
+    for (const { overrides } of rows.values()) overrides.sort((one, other) => (one.key < other.key ? -1 : 1));
     this.rows = new Map([...rows].sort(([one], [other]) => (one < other ? -1 : 1)));
   }
 

@@ -5,12 +5,13 @@ import { rehearse, send } from "./api.js";
 import { diffView } from "./diff.js";
 import { h } from "./dom.js";
 import { bytesToKey, count, encode, parseDuration, parseKey, plural, showKey, span, textToKey } from "./format.js";
+import { jsonError } from "./json.js";
 import { unlessSecret } from "./secrets.js";
 import { canWrite } from "./session.js";
-import { createControl, showIn, valueIn } from "./settings-control.js";
-import { isNull } from "./settings-model.js";
+import { createControl, isSubmit, showIn, valueIn } from "./settings-control.js";
+import { isNull, kindOf } from "./settings-model.js";
 import { undoNow } from "./undo.js";
-import { badge, openDialog, toast } from "./widgets.js";
+import { badge, notice, openDialog, toast } from "./widgets.js";
 
 const MAX_SHOWN = 100;
 
@@ -43,11 +44,12 @@ const MAX_SHOWN = 100;
  * @param {Value} value
  * @param {Pair | undefined} stored
  */
-export const toWrite = ({ text, isNull }, stored) => ({
-  value: encode(text),
+export function toWrite({ text, isNull }, stored) {
+  // A plain write of an empty text would leave a null as it is.
+  const kind = isNull ? "null" : text === "" && kindOf(stored?.type ?? "") === "null" ? "text" : "";
   // The end of a type says which slashes of the key belong to a name.
-  type: isNull ? `null${/:.*/.exec(stored?.type ?? "")?.[0] ?? ""}` : "",
-});
+  return { value: encode(text), type: kind && kind + (/:.*/.exec(stored?.type ?? "")?.[0] ?? "") };
+}
 
 /**
  * Adds the deletions of the nulls and empty mappings in which the changes set something.
@@ -76,8 +78,34 @@ export function violationsIn(message) {
     });
 }
 
+/**
+ * Names what looks like a slip, which a diff or a mask would hide.
+ * @param {Change} change
+ */
+function warningFor({ before, after }) {
+  if (!after || after.type) return undefined;
+  const text = new TextDecoder().decode(after.value);
+  if (/^[^\n]+\n$/.test(text) && !before?.text?.endsWith("\n")) return "This value ends with a line break.";
+  const wasJson = before?.text && kindOf(before.type) !== "text" && !jsonError(before.text);
+  return wasJson && jsonError(text)
+    ? "The old value was a number, a boolean or JSON, and the new one is not."
+    : undefined;
+}
+
+/** @param {KeyboardEvent & { target: HTMLElement }} event */
+function submitOnEnter(event) {
+  // A key that is held down must not confirm the next dialog too.
+  if (!isSubmit(event) || event.repeat) return;
+  event.preventDefault();
+  /** @type {HTMLElement | null | undefined} */
+  const submit = event.target.closest("dialog")?.querySelector(".primary");
+  submit?.click();
+}
+
 /** @param {Change} change */
-function previewOf({ key, before, after, ttlMs, isSecret }) {
+function previewOf(change) {
+  const { key, before, after, ttlMs, isSecret } = change;
+  const warning = warningFor(change);
   const shown = [before && isNull(before) ? encode("null") : before?.value, after?.value];
   if (after?.type.startsWith("null") && !after.value.length) shown[1] = encode("null");
   const [old, written] = shown.map((value) => value ?? new Uint8Array());
@@ -87,6 +115,7 @@ function previewOf({ key, before, after, ttlMs, isSecret }) {
   return h(
     "div.preview",
     h("h3", badge(action), h("code.key", showKey(key)), ttlMs && h("small", `for ${span(ttlMs)}`)),
+    warning && notice("warning", warning),
     unlessSecret(isSecret, () => diffView(old, written, 1 / 10), "This is a secret."),
   );
 }
@@ -128,10 +157,13 @@ export async function review(dialog, changes, { done, undoScopes, saved, refresh
   });
   await checked(rehearsal);
 
-  const why = h("input", { type: "text", maxlength: 1024, autocomplete: "off" });
+  const why = h("input", { type: "text", maxlength: 1024, autocomplete: "off", onkeydown: submitOnEnter });
   const run = async () => {
     const revision = await checked(send("POST", "/v1/apply", {}, JSON.stringify({ ...request, message: why.value })));
-    const undo = () => undoNow(undoScopes.map((prefix) => ({ prefix, revision }))).finally(refresh);
+    const undo = () =>
+      undoNow(undoScopes.map((prefix) => ({ prefix, revision, message: `undo of revision ${revision}` }))).finally(
+        refresh,
+      );
     saved();
     toast(done, { undo: undoScopes.length > 0 && undo });
   };
@@ -167,12 +199,19 @@ export function overrideDialog(settings, { name, stored }, description, refresh)
   const known = new Set(settings.allOverrides().map(({ folder }) => showKey(folder)));
   const folder = h("input", { list: "override-folders", spellcheck: "false", autocomplete: "off" });
   const first = stored?.text && !description.secret ? { text: stored.text } : null;
-  const control = createControl(description, stored, first, { id: "override-value" });
+  const attributes = { id: "override-value", class: description.secret && "concealed", onkeydown: submitOnEnter };
+  const control = createControl(description, stored, first, attributes);
   showIn(control, first);
-  const ttl = h("input", { id: "ttl", value: "1h", placeholder: "Never", autocomplete: "off" });
+  const ttl = h("input", {
+    id: "ttl",
+    value: "1h",
+    placeholder: "Never",
+    autocomplete: "off",
+    onkeydown: submitOnEnter,
+  });
 
   const run = async () => {
-    const instance = parseKey(folder.value.trim());
+    const instance = parseKey(folder.value.trim()).replace(settings.overrides, "").replace(/\/$/, "");
     const value = valueIn(control);
     if (!instance || instance.includes("/")) throw new Error("enter the name of one folder, such as api-1");
     if (!value) throw new Error("choose a value");
@@ -198,7 +237,11 @@ export function overrideDialog(settings, { name, stored }, description, refresh)
         [...known].slice(0, MAX_SHOWN).map((value) => h("option", { value })),
       ),
       h("label.field", "Value", control),
-      h("label.field", h("span", "TTL ", h("small", "The setting returns after a time such as 10m or 2h.")), ttl),
+      h(
+        "label.field",
+        h("span", "TTL ", h("small", "Ends the override after a time such as 10m. Leave it empty to keep it.")),
+        ttl,
+      ),
     ],
     actions: [{ label: "Review", run, isAbortable: true }],
   });

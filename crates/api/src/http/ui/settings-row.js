@@ -14,6 +14,8 @@ import { badge, button, withCode } from "./widgets.js";
 const FIRST_OVERRIDES = 3;
 const MAX_OVERRIDES = 100;
 const MAX_TEXT_CHARS = 200;
+/** Of a long description, about this much is shown at first. */
+const MAX_SUMMARY_CHARS = 70;
 
 /**
  * @typedef {import("./settings-model.js").Pair} Pair
@@ -51,6 +53,13 @@ export const storedValue = (pair) => (!pair ? null : isNull(pair) ? NULL : { tex
 /** @param {RowState} state */
 const isHidden = ({ description, secret }) => description.secret && secret !== "revealed";
 
+/**
+ * A null behind a mask would look like a secret that is set.
+ * @param {RowState} state
+ * @param {Pair | undefined} pair
+ */
+const hides = (state, pair) => isHidden(state) && pair && !isNull(pair);
+
 /** @param {RowState} state */
 export const hasConflict = ({ row, draft }) => draft && draft.revision !== (row.stored?.revision ?? 0);
 
@@ -59,14 +68,14 @@ export const hasConflict = ({ row, draft }) => draft && draft.revision !== (row.
  * @param {RowState} state
  */
 export const shownValue = (state) =>
-  state.draft ? state.draft.value : isHidden(state) ? null : storedValue(state.row.stored);
+  state.draft ? state.draft.value : hides(state, state.row.stored) ? null : storedValue(state.row.stored);
 
 /**
  * @param {Pair} pair
  * @param {RowState} state
  */
 function textOf(pair, state) {
-  if (isHidden(state)) return h("span.mask", { role: "img", "aria-label": "Secret" }, MASK);
+  if (hides(state, pair)) return h("span.mask", { role: "img", "aria-label": "Secret" }, MASK);
   if (pair.text === null) return h("span.soft", `Binary, ${size(pair.value.length)}`);
   const text = showValue({ text: pair.text, isNull: isNull(pair) });
   return h("code.key", text.length > MAX_TEXT_CHARS ? `${text.slice(0, MAX_TEXT_CHARS)}…` : text);
@@ -81,9 +90,21 @@ function textOf(pair, state) {
 const action = (label, subject, run) =>
   button(label, run, { class: "small quiet", "aria-label": `${label} ${subject}`, "data-key": label });
 
+/** @param {string} text */
+function descriptionElement(text) {
+  const end = text.slice(0, MAX_SUMMARY_CHARS).search(/\s\S*$/);
+  if (text.length <= 2 * MAX_SUMMARY_CHARS || end < 0) return h("p.soft", text);
+  return h("details.soft", h("summary", text.slice(0, end)), h("p", text.slice(end + 1)));
+}
+
 /** @param {RowState} state */
 function nameCell({ row, description, draft }) {
-  const name = h("code.key", showKey(row.name || row.key));
+  const name = h(
+    "code.key",
+    showKey(row.name || row.key)
+      .split(/(?<=\/)/)
+      .map((part) => [part, h("wbr")]),
+  );
   return h(
     "th",
     { scope: "row" },
@@ -91,9 +112,10 @@ function nameCell({ row, description, draft }) {
       "div.setting-name",
       row.stored ? h("a", { href: keyHref("keys", row.key) }, name) : name,
       h("small", typesOf(description, row.stored).join(" or ")),
+      description.secret && badge({ label: "secret", tone: "" }),
       draft && badge({ label: draft.value ? "edited" : "removed", tone: "accent" }),
     ),
-    description.description && h("p.soft", description.description),
+    description.description && descriptionElement(description.description),
   );
 }
 
@@ -108,9 +130,10 @@ function valueCell(state, actions, id) {
   const name = showKey(row.name);
   // A write from here would make a key with a lease permanent.
   const isEditable = canWrite(row.key) && !stored?.isLeased && fitsControl(stored);
-  const hasControl = draft || (isEditable && !(stored && isHidden(state) && secret !== "replacing"));
+  const hasControl = draft || (isEditable && (!hides(state, stored) || secret === "replacing"));
   const value = shownValue(state);
   const attributes = {
+    class: isHidden(state) && "concealed",
     "data-key": "control",
     "aria-label": name,
     "aria-invalid": refusal ? "true" : undefined,
@@ -119,11 +142,11 @@ function valueCell(state, actions, id) {
   const control = hasControl && createControl(description, stored, value, attributes);
   if (control && stored && !value) control.setAttribute("placeholder", draft ? "Removed" : "New value");
 
-  const hasSecret = description.secret && (stored || row.overrides.length > 0);
+  const hasSecret = description.secret && (draft || [stored, ...row.overrides].some((pair) => pair && !isNull(pair)));
   const mayBeNull = description.types?.includes("null") && control && control.tagName !== "SELECT" && !value?.isNull;
   const tools = [
     hasSecret && isHidden(state) && action("Reveal", name, () => actions.show(row, "revealed")),
-    hasSecret && !isHidden(state) && action("Hide", name, () => actions.show(row, undefined)),
+    hasSecret && !isHidden(state) && action("Hide", name, () => actions.show(row, draft && "replacing")),
     isEditable && !control && action("Replace", name, () => actions.show(row, "replacing")),
     mayBeNull && action("Null", name, () => actions.edit(row, NULL)),
     isEditable && stored && !draft && action("Remove", name, () => actions.edit(row, null)),
@@ -159,6 +182,7 @@ function valueCell(state, actions, id) {
  */
 function overridesCell(state, actions, settings) {
   const { row } = state;
+  const isPromotable = canWrite(row.key) && !row.stored?.isLeased;
   /** @param {Override} override */
   const item = (override) => {
     const deadline = settings.deadlines.get(override.key);
@@ -172,7 +196,7 @@ function overridesCell(state, actions, settings) {
       deadline && h("small", `${span(deadline - now())} left`),
       h(
         "span.override-tools",
-        isWritable && canWrite(row.key) && action("Promote", subject, () => actions.endOverride(row, override, true)),
+        isWritable && isPromotable && action("Promote", subject, () => actions.endOverride(row, override, true)),
         isWritable && action("Remove", subject, () => actions.endOverride(row, override, false)),
       ),
     );

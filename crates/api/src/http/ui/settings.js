@@ -5,7 +5,7 @@ import { describe, hasQuorum, poll } from "./api.js";
 import { h, patch } from "./dom.js";
 import { count, plural, sentence, showKey } from "./format.js";
 import { rollouts } from "./rollouts.js";
-import { showIn, valueIn } from "./settings-control.js";
+import { isSubmit, showIn, valueIn } from "./settings-control.js";
 import { Settings } from "./settings-model.js";
 import { overrideDialog, reviewDialog, toWrite, violationsIn, withoutPlaceholders } from "./settings-review.js";
 import { hasConflict, rowElement, shownValue, storedValue } from "./settings-row.js";
@@ -35,10 +35,10 @@ const typeOf = ({ stored, overrides }) => (stored ?? overrides[0])?.type ?? "";
 /**
  * Returns the `element`, `refresh()` and `isDirty()`.
  * @param {string} prefix
- * @param {() => void} changed
+ * @param {{ changed: () => void, tooLarge: () => void }} listeners
  * @param {AbortSignal} signal
  */
-export function settingsTable(prefix, changed, signal) {
+export function settingsTable(prefix, { changed, tooLarge }, signal) {
   const settings = new Settings(prefix);
   /** @type {Map<string, import("./settings-row.js").Draft & { isSecret: boolean }>} By name, like the next two. */
   const drafts = new Map();
@@ -68,7 +68,7 @@ export function settingsTable(prefix, changed, signal) {
   );
   const progress = rollouts(prefix, signal);
   const messages = h("div", { role: "alert" });
-  const body = h("div", { oninput }, loading());
+  const body = h("div", { oninput, onkeydown }, loading());
   const bar = h("div.settings-bar");
   const element = h("div.settings", progress.element, h("div.settings-tools", search, view), messages, body, bar);
 
@@ -93,6 +93,14 @@ export function settingsTable(prefix, changed, signal) {
   const conflicts = () =>
     [...drafts].filter(([name, draft]) => hasConflict({ row: rowOf(name), description: { secret: true }, draft }));
 
+  /**
+   * The draft of a hidden secret stays, because its control could not show the stored value in its place.
+   * @param {Row} row
+   * @param {Value | null} value
+   */
+  const changesNothing = ({ name, stored }, value) =>
+    secrets.get(name) !== "replacing" && isSame(value, storedValue(stored));
+
   function reload() {
     refresh();
     progress.refresh();
@@ -107,7 +115,7 @@ export function settingsTable(prefix, changed, signal) {
   function setDraft(row, value, revision) {
     // Emptying the control of a hidden secret, or of a missing setting, takes the edit back.
     const isBlank = value?.text === "" && !value.isNull && (!row.stored || secrets.get(row.name) === "replacing");
-    if (isBlank || isSame(value, storedValue(row.stored))) drafts.delete(row.name);
+    if (isBlank || changesNothing(row, value)) drafts.delete(row.name);
     else drafts.set(row.name, { value, revision, isSecret: descriptionOf(row).secret });
     refusals.delete(row.name);
     draw();
@@ -120,6 +128,13 @@ export function settingsTable(prefix, changed, signal) {
     if (!shown) return;
     const { row } = shown;
     setDraft(row, valueIn(control), drafts.get(row.name)?.revision ?? row.stored?.revision ?? 0);
+  }
+
+  /** @param {KeyboardEvent} event */
+  function onkeydown(event) {
+    if (!isSubmit(event)) return;
+    event.preventDefault();
+    if (drafts.size) save();
   }
 
   /**
@@ -137,7 +152,10 @@ export function settingsTable(prefix, changed, signal) {
       setDraft(row, value, row.stored?.revision ?? 0);
       focusOn(row.name);
     },
-    revert: (row) => actions.edit(row, storedValue(row.stored)),
+    revert(row) {
+      if (secrets.get(row.name) === "replacing") secrets.delete(row.name);
+      actions.edit(row, storedValue(row.stored));
+    },
     show(row, how) {
       secrets.set(row.name, how);
       draw();
@@ -153,6 +171,8 @@ export function settingsTable(prefix, changed, signal) {
       const undoScopes = [...(override.isLeased ? [] : [override.key]), ...(isPromoted ? [prefix] : [])];
       const done = `${isPromoted ? "Promoted" : "Removed"} the override for ${showKey(override.folder)}`;
       const title = `${isPromoted ? "Promote" : "Remove"} this override?`;
+      // The dialog returns the focus to where it was, and the override's button will be gone.
+      focusOn(row.name);
       return reviewDialog(title, changes, { done, undoScopes, saved: reload, refresh: reload });
     },
   };
@@ -243,10 +263,12 @@ export function settingsTable(prefix, changed, signal) {
     seeksProblem = false;
   }
 
-  /** @param {Error} failure */
+  /** @param {Problem} failure */
   function report(failure) {
+    if (signal.aborted) return;
+    if (!page && failure.reason === "REQUEST_TOO_LARGE") tooLarge();
     error = failure;
-    if (!signal.aborted) draw();
+    draw();
   }
 
   /** @param {number} start */
@@ -261,7 +283,7 @@ export function settingsTable(prefix, changed, signal) {
       button(
         label,
         () => {
-          element.closest(".pane-scroll").scrollTop = 0;
+          search.input.focus();
           turnPage(start);
         },
         { class: "small", disabled: start < 0 || start >= matches, "data-key": label },
@@ -310,7 +332,7 @@ export function settingsTable(prefix, changed, signal) {
     const before = settings.rows;
     await settings.load(hasQuorum(), signal);
     // Another client may have made the same change, or the response to a save was lost.
-    for (const [name, { value }] of drafts) if (isSame(value, storedValue(rowOf(name).stored))) drafts.delete(name);
+    for (const [name, { value }] of drafts) if (changesNothing(rowOf(name), value)) drafts.delete(name);
     const isCurrent = page && !error && before === settings.rows;
     error = undefined;
     if (isCurrent) draw();
