@@ -2,12 +2,14 @@
 
 use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use lograft_harness::auth::{role, set_user};
 use lograft_harness::{free_ports, pause, until};
 use rustix::process::Signal;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
+use tokio::time::Instant;
 
 use super::{Lab, Running};
 
@@ -264,6 +266,40 @@ async fn the_mirror_file_never_keeps_settings_that_have_only_begun_to_pass() {
 
     lab.cluster.nodes[0].kill();
     assert_eq!(lab.output("exec --prefix app/ --mirror-file mirror -- printenv VALUE").await, "good\n");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_mirror_file_never_keeps_settings_that_were_only_forced_on_a_program() {
+    let mut lab = Lab::start(1).await;
+    lab.client.set("app/value", "good").await.unwrap();
+    let mut instance = lab.instance("a", "--mirror-file mirror");
+    lab.finishes_with(1).await;
+    lab.write("revoked.good", "");
+    instance.eventually_reports("the program is unhealthy").await;
+    lab.client.set("app/value", "sick").await.unwrap();
+    until("the change is forced", async || lab.starts_on("sick") == 1).await;
+    instance.signal(Signal::TERM);
+    instance.code().await;
+
+    lab.cluster.nodes[0].kill();
+    assert_eq!(lab.output("exec --prefix app/ --mirror-file mirror -- printenv VALUE").await, "good\n");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restarted_program_without_a_check_is_listed_only_after_a_while() {
+    let lab = Lab::start(1).await;
+    lab.client.set("app/value", "1").await.unwrap();
+    lab.write("program", PROGRAM);
+    let flags = "--prefix app/ --rollout app --min-healthy 2s --register services/a a --drain 100ms";
+    let _instance = lab.spawn("a", &format!("exec {flags} -- sh program a"));
+    lab.finishes_with(1).await;
+
+    let changed_at = Instant::now();
+    let revision = lab.client.set("app/value", "2").await.unwrap();
+    let is_listed =
+        async || lab.client.get("services/a").await.unwrap().is_some_and(|key| key.revision() > revision);
+    until("it is listed again", is_listed).await;
+    assert!(changed_at.elapsed() >= Duration::from_secs(2));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -363,6 +363,15 @@ fn a_program_that_cannot_start_on_outdated_settings_gets_the_newest() {
 }
 
 #[test]
+fn an_instance_that_is_unhealthy_on_the_newest_settings_stops_the_rollout() {
+    let mut scene = Scene::three();
+    let old = settings(1, None, "old");
+    scene.step(1, &old, &unhealthy(SECOND), false);
+    let progress = scene.board.progress(&old.layers);
+    assert_eq!((progress.state, &*progress.reason), (State::Stopped, "api-1 is unhealthy: down"));
+}
+
+#[test]
 fn invalid_settings_stop_the_rollout_only_while_they_last() {
     let mut scene = Scene::new(&[settings(1, None, "old")]);
     let invalid = settings(2, None, "").layers;

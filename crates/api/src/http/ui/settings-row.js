@@ -103,7 +103,7 @@ function nameCell({ row, description, draft }) {
     "code.key",
     showKey(row.name || row.key)
       .split(/(?<=\/)/)
-      .map((part) => [part, h("wbr")]),
+      .map((/** @type {string} */ part) => [part, h("wbr")]),
   );
   return h(
     "th",
