@@ -172,7 +172,13 @@ impl History {
                 let prev_kv = self.get(key, revision - 1).cloned();
                 let cause =
                     if kv.is_some() { DeleteCause::CauseUnknown } else { DeleteCause::Deleted }.into();
-                events.push(Event { r#type, kv: Some(kv.unwrap_or_else(gone)), prev_kv, cause });
+                events.push(Event {
+                    r#type,
+                    kv: Some(kv.unwrap_or_else(gone)),
+                    prev_kv,
+                    cause,
+                    ..Event::default()
+                });
             }
         }
         events
