@@ -108,7 +108,7 @@ fn the_write_table_covers_all_writes_of_keys() {
         "GetRequest.revision",
         "ListRequest.",
     ];
-    let other_services = ["History.", "Import.", "Lease.", "Cluster.", "Auth."];
+    let other_services = ["History.", "Import.", "Settings.", "Lease.", "Cluster.", "Auth."];
     // The model cannot predict the id of the lease: see `in_process::ttl`.
     let ttl = "SetRequest.ttl_ms";
     // The model has neither a history nor schemas: see `processes::import_export`.
@@ -138,13 +138,15 @@ fn the_watch_table_covers_all_options() {
         "Kv.Apply",
         "Kv.Schemas",
     ];
-    let other_services = ["History.", "Import.", "Lease.", "Cluster.", "Auth."];
+    let other_services = ["History.", "Import.", "Settings.", "Lease.", "Cluster.", "Auth."];
     // The model has one range for each watch: see the overrides in `processes::import_export`.
     let more_prefixes = "WatchRequest.more_prefixes";
+    // The model has no users: see `processes::exec::masks`.
+    let authors = "WatchRequest.authors";
     let calls = watches::cases().into_iter().map(|(call, _)| watches::resumed(&call, "position"));
     assert_covers(
         methods(),
         calls,
-        &[&other_methods[..], &other_services, &[PIPELINE, more_prefixes]].concat(),
+        &[&other_methods[..], &other_services, &[PIPELINE, more_prefixes, authors]].concat(),
     );
 }
