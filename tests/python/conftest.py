@@ -20,6 +20,7 @@ def pytest_addoption(parser):
     group = parser.getgroup("lograft")
     group.addoption("--pictures", type=Path, metavar="DIR", help="console: save screenshots in DIR")
     group.addoption("--ui", type=Path, metavar="DIR", help="console: serve its files from DIR instead of the binary")
+    group.addoption("--chart", type=Path, metavar="DIR", help="console: the Helm chart whose values capture.py shows")
     group.addoption("--minutes", type=int, default=45, help="endurance: the length of the schedule, at least 4")
     group.addoption("--endpoints", metavar="HOST:PORT,…", help="container_memory: the nodes to fill")
     group.addoption("--data-limit-bytes", type=int, metavar="N", help="container_memory: their data limit")

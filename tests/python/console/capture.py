@@ -5,6 +5,8 @@ pytest runs this file only if it is named.
 
 import math
 
+import pytest
+
 from .test_table import open_table, store
 
 PICTURES = (
@@ -43,3 +45,11 @@ def test_capture_settings(page, cluster):
     page.type("[aria-label='db/pool_size']", "40")
     page.wait_for_text(".overrides", "left")
     page.picture("settings")
+
+
+def test_capture_chart(page, cluster, pytestconfig):
+    chart = pytestconfig.getoption("chart") or pytest.skip("--chart names the directory of Traefik's Helm chart")
+    cluster.run("import", chart / "values.yaml", "--prefix=traefik/", "--schema", chart / "values.schema.json")
+    page.emulate(scheme="dark")
+    open_table(page, "traefik/")
+    page.picture("chart")

@@ -107,7 +107,7 @@ def test_appearance(page, cluster):
     page.open("keys/certs/ca.der")
     page.wait_for_text(".hex", "000000")
     page.review("keys-binary")
-    page.open("keys/config/")
+    page.open("keys/config/?changes")
     page.find(".revision")
     page.review("keys-folder")
     page.open("keys/config/?new")

@@ -92,9 +92,8 @@ const action = (label, subject, run) =>
 
 /** @param {string} text */
 function descriptionElement(text) {
-  const end = text.slice(0, MAX_SUMMARY_CHARS).search(/\s\S*$/);
-  if (text.length <= 2 * MAX_SUMMARY_CHARS || end < 0) return h("p.soft", text);
-  return h("details.soft", h("summary", text.slice(0, end)), h("p", text.slice(end + 1)));
+  if (text.length <= 2 * MAX_SUMMARY_CHARS) return h("p.soft", text);
+  return h("details.soft", h("summary", `${[...text].slice(0, MAX_SUMMARY_CHARS).join("")}…`), h("p", text));
 }
 
 /** @param {RowState} state */
