@@ -247,7 +247,9 @@ impl<C: Clone + PartialEq> Instance<C> {
             Some(Condition::Starting { is_passing, .. }) => {
                 facts.has_turn && self.fallback.is_some() && !is_passing
             }
-            Some(Condition::Unhealthy { .. }) => self.fallback.is_none() && Self::is_doubtful(facts),
+            Some(Condition::Unhealthy { .. }) => {
+                self.fallback.is_none() && Self::is_doubtful(facts) && !self.has_better_tester(facts)
+            }
             Some(Condition::Exited { .. }) => false,
         };
         is_ready && matches!(gate, Gate::Open | Gate::Recorded)
@@ -257,6 +259,18 @@ impl<C: Clone + PartialEq> Instance<C> {
     fn is_doubtful(facts: &Facts<'_, C>) -> bool {
         Self::view(facts)
             .is_some_and(|(target, board)| board.has_failed() && !board.has_tested(target.layers.base))
+    }
+
+    /// Whether a working instance is still to take the target. A broken one may fail on it for reasons of its own.
+    fn has_better_tester(&self, facts: &Facts<'_, C>) -> bool {
+        let Some((target, board)) = Self::view(facts) else { return false };
+        self.others(board).any(|other| match other.phase {
+            Phase::Healthy | Phase::Settling => {
+                other.layers.base != target.layers.base && other.problem.is_none()
+            }
+            Phase::Trying => true,
+            Phase::Starting | Phase::Unhealthy(_) => false,
+        })
     }
 
     /// Whether no other instance serves yet, but one is about to.

@@ -13,6 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::instance::{Action, Decision, Facts, Instance};
+use crate::cli::configuration::exec::health::Condition;
 use crate::cli::configuration::exec::program::{Event, Program, RETRY_PAUSE, Switch, persist};
 use crate::cli::configuration::exec::source::{Settings, Source, Target};
 use crate::cli::configuration::exec::{ExecArgs, unless_stopped};
@@ -93,6 +94,7 @@ pub(crate) async fn run(
                 }
                 continue;
             }
+            Action::Try { .. } if matches!(condition, Some(Condition::Unhealthy { .. })) => Switch::Restart,
             Action::Try { is_first } => Switch::InTurn { is_cautious: is_first },
             Action::GoBack(_) => Switch::Back,
             Action::Start | Action::Force | Action::Restart => Switch::Restart,

@@ -167,7 +167,9 @@ fn after_a_failure_unhealthy_instances_try_the_next_change_one_at_a_time() {
     let bad = settings(2, None, "bad");
     scene.fail(0, &bad);
     let down = unhealthy(SECOND);
-    scene.step(1, &bad, &down, false);
+    for at in 0..3 {
+        scene.step(at, &bad, &down, false);
+    }
     assert_eq!(scene.board.progress(&bad.layers).instances[1].state, Standing::Unhealthy);
 
     for (next, works) in [(settings(3, None, "still bad"), false), (settings(4, None, "corrected"), true)] {
@@ -181,6 +183,18 @@ fn after_a_failure_unhealthy_instances_try_the_next_change_one_at_a_time() {
         assert_eq!(scene.step(1, &next, &down, false).action == Action::Force, works);
     }
     assert!(!scene.board.has_failed(), "the correction has become good");
+}
+
+#[test]
+fn after_a_failure_a_broken_instance_leaves_the_verdict_to_a_working_one() {
+    let mut scene = Scene::three();
+    scene.fail(0, &settings(2, None, "bad"));
+    let new = settings(3, None, "new");
+    for _ in 0..2 {
+        assert_eq!(scene.step(2, &new, &unhealthy(SECOND), false).action, Action::Keep);
+    }
+    scene.succeed(0, &new);
+    assert_eq!(scene.step(2, &new, &unhealthy(SECOND), false).action, Action::Force);
 }
 
 #[test]
