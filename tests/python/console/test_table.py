@@ -182,6 +182,11 @@ def test_a_secret_is_on_no_page_until_it_is_revealed(page, cluster):
     assert page.find(field("db/password")).get_property("value") == "old-horse-2"
     page.type(field("db/password"), "new-pony")
     assert page.find(field("db/password")).value_of_css_property("-webkit-text-security") == "disc"
+    page.browser.execute_cdp_cmd("Input.insertText", {"text": "\n"})
+    page.find(field("db/password")).send_keys(Keys.ENTER)
+    page.wait_for_text("dialog .notice", "ends with a line break")
+    page.press("Cancel")
+    page.type(field("db/password"), "new-pony")
     page.press("Review 1 change…")
     page.find("dialog .masked")
     assert not shows(page, "horse")

@@ -95,7 +95,7 @@ export function createControl(description, stored, value, attributes) {
 export function isSubmit({ key, target, ctrlKey, metaKey, shiftKey, isComposing }) {
   if (ctrlKey || metaKey) return key === "s" || key === "Enter";
   const isOneLine =
-    (target instanceof HTMLTextAreaElement || target instanceof HTMLInputElement) && !target.value.includes("\n");
+    (target instanceof HTMLTextAreaElement || target instanceof HTMLInputElement) && !target.value.trimEnd().includes("\n");
   return key === "Enter" && isOneLine && !shiftKey && !isComposing;
 }
 

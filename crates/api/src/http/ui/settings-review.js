@@ -85,7 +85,7 @@ export function violationsIn(message) {
 function warningFor({ before, after }) {
   if (!after || after.type) return undefined;
   const text = new TextDecoder().decode(after.value);
-  if (/^[^\n]+\n$/.test(text) && !before?.text?.endsWith("\n")) return "This value ends with a line break.";
+  if (/^[^\n]+\n+$/.test(text) && !before?.text?.endsWith("\n")) return "This value ends with a line break.";
   const wasJson = before?.text && kindOf(before.type) !== "text" && !jsonError(before.text);
   return wasJson && jsonError(text)
     ? "The old value was a number, a boolean or JSON, and the new one is not."

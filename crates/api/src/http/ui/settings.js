@@ -143,7 +143,8 @@ export function settingsTable(prefix, { changed, tooLarge }, signal) {
    */
   function focusOn(name) {
     const row = [...body.querySelectorAll("tbody tr")].find(({ dataset }) => dataset.key === name);
-    row?.querySelector("td :is(input, select, textarea, button)")?.focus();
+    // Not a button, which a second Enter would press: it could reveal or remove the value.
+    (row?.querySelector("select, textarea") ?? row?.querySelector("a"))?.focus();
   }
 
   /** @type {import("./settings-row.js").RowActions} */
