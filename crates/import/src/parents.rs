@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Included, Unbounded};
 
 use bytes::Bytes;
-use futures_util::{StreamExt, TryStreamExt};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use lograft_types::{Kind, Slash, ValueType};
 
 use crate::file::{Contents, Record};
 use crate::plan::FEW_KEYS;
-use crate::store::{self, Listing, Stored};
+use crate::store::{self, CONCURRENT_READS, Listing, Stored};
 use crate::{Action, Notices, Plan, Store, quote_key};
 
 /// Returns the meaning of the slash at a position of a key.
@@ -92,17 +92,30 @@ async fn stored_conflicts<S: Store>(
 ) -> BTreeMap<Bytes, Conflict> {
     let removals = plan.changes.iter().filter(|change| change.action == Action::Remove);
     let removed: BTreeSet<&[u8]> = removals.map(|change| &change.key[..]).collect();
+    let searches: Vec<_> = prefixes(contents)
+        .into_iter()
+        .map(|prefix| conflicts_in(store, contents, &removed, prefix))
+        .collect();
+    // One after the other, each would cost a distant client a round trip.
+    let found: Vec<_> = stream::iter(searches).buffered(CONCURRENT_READS).collect().await;
+    found.into_iter().flatten().collect()
+}
+
+async fn conflicts_in<S: Store>(
+    store: &S,
+    contents: &Contents,
+    removed: &BTreeSet<&[u8]>,
+    prefix: &[u8],
+) -> BTreeMap<Bytes, Conflict> {
     let mut conflicts = BTreeMap::new();
-    for prefix in prefixes(contents) {
-        let mut stored = store::list(store, prefix, 0, Listing::Keys);
-        let mut records = contents.records.range::<[u8], _>((Included(prefix), Unbounded)).peekable();
-        // An error must not fail the import, which needs permissions only for its own keys.
-        while let Some(Ok(entry)) = stored.next().await {
-            while records.next_if(|(key, _)| **key < entry.key).is_some() {}
-            let is_in_file = records.peek().is_some_and(|(key, _)| **key == entry.key);
-            if !is_in_file && !removed.contains(&entry.key[..]) {
-                conflicts.extend(conflict(contents, &entry));
-            }
+    let mut stored = store::list(store, prefix, 0, Listing::Keys);
+    let mut records = contents.records.range::<[u8], _>((Included(prefix), Unbounded)).peekable();
+    // An error must not fail the import, which needs permissions only for its own keys.
+    while let Some(Ok(entry)) = stored.next().await {
+        while records.next_if(|(key, _)| **key < entry.key).is_some() {}
+        let is_in_file = records.peek().is_some_and(|(key, _)| **key == entry.key);
+        if !is_in_file && !removed.contains(&entry.key[..]) {
+            conflicts.extend(conflict(contents, &entry));
         }
     }
     conflicts

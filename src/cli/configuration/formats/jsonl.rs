@@ -13,7 +13,7 @@ pub(crate) const LINE_END: &str = "}\n";
 /// The value of a key with a deadline is nested, so that the importer of 0.6 refuses the line. It ignores unknown fields,
 /// and would make the key permanent.
 pub(crate) fn line(entry: &Entry, deadline_ms: Option<u64>) -> String {
-    let mut line = Vec::with_capacity(entry.key().len() + entry.value().len() + 32);
+    let mut line = Vec::with_capacity(entry.key().len() + entry.value().len() + 64);
     line.push(b'{');
     append_field(&mut line, "key", entry.key());
     line.push(b',');
