@@ -49,6 +49,7 @@ struct Store {
 impl Store {
     async fn start(flags: &[&str]) -> Self {
         let mut cluster = Cluster::new(1);
+        cluster.nodes[0].flags.push("--request-timeout=60s".to_owned());
         cluster.nodes[0].flags.extend(flags.iter().map(ToString::to_string));
         cluster.nodes[0].start();
         cluster.ready().await;
@@ -135,6 +136,15 @@ impl Store {
             }
             is_held.send(()).expect("the test waits");
             drop(released.await);
+            // On a busy machine, the client repeats a slow request over a new connection.
+            tokio::spawn(async move {
+                while let Ok((mut client, _)) = listener.accept().await {
+                    tokio::spawn(async move {
+                        let mut node = TcpStream::connect(("127.0.0.1", port)).await?;
+                        tokio::io::copy_bidirectional(&mut client, &mut node).await
+                    });
+                }
+            });
             to_node.write_all(&received[forwarded..]).await?;
             tokio::io::copy(&mut from_client, &mut to_node).await
         });
