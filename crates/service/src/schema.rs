@@ -223,13 +223,15 @@ impl Service {
     ) -> Result<Reply<Effect>, Failure> {
         let checks = &self.0.checks;
         let too_late = || Failure::Other((&Refusal::Unchecked).into());
+        // It depends on this request's own time, or one slow write would turn away all with a shorter deadline.
+        let max_margin = context.deadline.saturating_duration_since(Instant::now()) / 10;
         let turn = checks.turns.of(checks.expected_prefix(command).unwrap_or_default());
         let mut turn = timeout_at(context.deadline, turn.lock()).await.map_err(|_| too_late())?;
         let mut command = command.clone();
         let mut has_waited = false;
         let mut outdated = None;
         // A write that is submitted at the last moment would have an unknown outcome.
-        while Instant::now() + turn.last_attempt.min(context.request_timeout / 10) < context.deadline {
+        while Instant::now() + turn.last_attempt.min(max_margin) < context.deadline {
             let begun = Instant::now();
             let view = self.try_view(context, Permission::Authenticated, Consistency::Linearizable).await;
             let view = view.map_err(|error| Failure::Other(error.not_applied()))?;

@@ -52,3 +52,27 @@ async fn a_write_that_is_never_repeated_is_waited_for_once() {
     duration_of_write(&api).await;
     assert!(api.seen().len() <= 3, "{:?}", api.seen());
 }
+
+#[tokio::test]
+async fn one_slow_write_does_not_turn_away_those_with_a_shorter_deadline() {
+    let mut api = Client::configured(Limits { request_timeout_ms: 600_000, ..Limits::default() }, |_| {});
+    let schema = v1::Schema { prefix: "app/".to_owned(), json: "{}".to_owned(), overrides: String::new() };
+    let request = v1::ApplyRequest { set_schema: Some(schema), ..Default::default() };
+    api.call(false).await.unwrap().apply(request).await.unwrap();
+    api.set(set("app/first")).await.unwrap();
+
+    api.script.clear_seen();
+    api.script.hold_writes();
+    let slow = api.set(set("app/slow"));
+    let delay = async {
+        eventually(async || !api.writes().is_empty()).await;
+        tokio::time::pause();
+        tokio::time::advance(Duration::from_secs(50)).await;
+        tokio::time::resume();
+        api.script.release();
+    };
+    tokio::join!(slow, delay).0.unwrap();
+
+    api.timeout = Some(Duration::from_secs(40));
+    api.set(set("app/limit")).await.unwrap();
+}
