@@ -1,6 +1,8 @@
-//! A simulated cluster: starts and stops nodes as an operator would, and checks invariants on their status.
+//! A simulated cluster: starts and stops nodes as an operator would.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod invariants;
+
+use std::collections::BTreeMap;
 use std::mem::swap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -14,12 +16,13 @@ use lograft_fuzz_helpers::chance::Chance;
 use lograft_kv::Command;
 use lograft_mem_os::MemOs;
 use lograft_node::config::settings::NodeSettings;
-use lograft_node::{ClientRequest, HaltReason, RoleName, Status, Tuning};
+use lograft_node::{ClientRequest, HaltReason, Tuning};
 use lograft_server::server::{KeptLock, Server, StartError, serve_observed};
 use lograft_storage::{Directory, LOCK_FILE};
-use lograft_types::{ClusterId, LogIndex, NodeId, Term, level};
+use lograft_types::level;
 use tokio::sync::oneshot;
 
+use self::invariants::{Seen, look};
 use crate::faults::{Fault, Faults};
 use crate::network::Profile;
 use crate::proxy::sidecar::{self, Sidecar};
@@ -27,8 +30,6 @@ use crate::simulation::{MachineId, Simulation, Task, data_dir};
 use crate::trace::Trace;
 use crate::{RECOVERY, Verdict, Violation, get_request, locked, require, retry};
 
-/// Interval between polls of each node's status.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Delay before a failed node is restarted, in milliseconds.
 const RESTART_MS: u64 = 2_000;
 /// Tombstone retention in milliseconds, short enough that watches are forced to reset.
@@ -121,65 +122,6 @@ pub enum End {
     Failed(String),
 }
 
-/// The observed status of all nodes, for checking invariants across them.
-#[derive(Debug, Default)]
-struct Seen {
-    leaders: BTreeMap<(ClusterId, Term), NodeId>,
-    hashes: BTreeMap<(ClusterId, LogIndex), u128>,
-    statuses: BTreeMap<String, Status>,
-    /// The names of the nodes whose files were corrupted.
-    corrupted: BTreeSet<String>,
-    /// The names of the nodes that form a second cluster with the same id.
-    second_cluster: BTreeSet<String>,
-    /// The names of the nodes that a peer may dismiss.
-    dismissible: BTreeSet<String>,
-    /// Whether the members of one cluster may have different histories.
-    is_forked: bool,
-    verdict: Verdict,
-}
-
-impl Seen {
-    fn forget_history(&mut self) {
-        self.leaders.clear();
-        self.hashes.clear();
-    }
-
-    fn note(&mut self, status: Status) {
-        let mut cluster = status.header.cluster;
-        let term = status.header.term;
-        let node = status.header.node;
-        if self.second_cluster.contains(&status.name) {
-            cluster = ClusterId::new(!cluster.get());
-        }
-        if self.is_forked {
-            self.forget_history();
-        }
-        if status.role == RoleName::Leader {
-            let leader = *self.leaders.entry((cluster, term)).or_insert(node);
-            if leader != node {
-                self.verdict
-                    .violate(format!("{leader} and {node} both lead term {term} of cluster {cluster}"));
-            }
-        }
-        if let Some(incident) =
-            status.incidents.all().iter().find(|incident| !incident.detail.contains(DISK_STOPPED))
-            && !self.corrupted.contains(&status.name)
-        {
-            self.verdict
-                .violate(format!("{} reports corruption, but there is none: {incident:?}", status.name));
-        }
-        let hash = *self.hashes.entry((cluster, status.applied_index)).or_insert(status.state_hash);
-        if hash != status.state_hash {
-            let name = &status.name;
-            let index = status.applied_index;
-            self.verdict.violate(format!(
-                "{name}'s state hash differs from other nodes' at entry {index} of cluster {cluster}"
-            ));
-        }
-        self.statuses.insert(status.name.clone(), status);
-    }
-}
-
 fn address([first, second]: [u8; 2], kind: u8, number: u8) -> IpAddr {
     IpAddr::from([first, second, kind, number])
 }
@@ -252,22 +194,6 @@ async fn limit_history(node: NodeHandle, limit_bytes: u64) {
     retry(|| node.request(request.clone(), RequestOptions::default())).await;
 }
 
-/// Polls a node's status while it runs, and checks invariants.
-async fn look(name: String, node: NodeHandle, feature_level: u32, seen: Arc<Mutex<Seen>>) {
-    while let Ok(status) = node.status().await {
-        if status.feature_level > feature_level {
-            let what = format!(
-                "{} supports feature level {feature_level}, but its cluster uses {}",
-                status.name, status.feature_level
-            );
-            locked(&seen).verdict.violate(what);
-        }
-        // A clone reports the name of its original.
-        locked(&seen).note(Status { name: name.clone(), ..status });
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-}
-
 impl Cluster {
     /// Creates a cluster with one client machine and no nodes. `network` is the prefix of all IP addresses.
     pub fn new(seed: u64, trace: Trace, network: [u8; 2]) -> Self {
@@ -286,7 +212,7 @@ impl Cluster {
             ..Tuning::default()
         };
         let verdict = Verdict::default();
-        let seen = Arc::new(Mutex::new(Seen { verdict: verdict.clone(), ..Seen::default() }));
+        let seen = Arc::new(Mutex::new(Seen::new(verdict.clone())));
         let nodes = Vec::new();
         let client_machines = vec![clients];
         let faults = Faults::default();
@@ -562,54 +488,6 @@ impl Cluster {
     /// The data directory of a node.
     pub fn data_dir(&self, node: usize) -> PathBuf {
         self.nodes[node].data_dir.clone()
-    }
-
-    /// A node's last polled status, if it is serving.
-    pub fn status(&self, node: usize) -> Option<Status> {
-        locked(&self.seen).statuses.get(&self.nodes[node].name).cloned()
-    }
-
-    /// Advances the simulation until a node's status is polled again, and returns it.
-    ///
-    /// # Errors
-    /// Fails if the recovery timeout expires or an invariant was violated.
-    pub fn next_status(&mut self, node: usize) -> Result<Status, Violation> {
-        locked(&self.seen).statuses.remove(&self.nodes[node].name);
-        self.until("a node reports its status", |cluster| cluster.status(node))
-    }
-
-    /// A node whose last polled status says that it is the leader.
-    pub fn leader(&self) -> Option<usize> {
-        self.all()
-            .into_iter()
-            .find(|node| self.status(*node).is_some_and(|status| status.role == RoleName::Leader))
-    }
-
-    /// Requires every node that is observed at applied index `index` to have this state hash.
-    pub fn expect_state(&self, cluster: ClusterId, index: LogIndex, hash: u128) {
-        locked(&self.seen).hashes.insert((cluster, index), hash);
-    }
-
-    /// Checks the invariants of `nodes` apart from those of the others, although all have one cluster id.
-    pub fn expect_other_cluster(&self, nodes: &[usize]) {
-        locked(&self.seen).second_cluster = nodes.iter().map(|node| self.nodes[*node].name.clone()).collect();
-    }
-
-    /// Allows peers to dismiss `nodes`, and no others, from now on.
-    pub fn allow_dismissal(&self, nodes: &[usize]) {
-        locked(&self.seen).dismissible = nodes.iter().map(|node| self.nodes[*node].name.clone()).collect();
-    }
-
-    /// Suspends or resumes the comparison of leaders and state hashes between nodes.
-    pub fn set_forked(&self, is_forked: bool) {
-        let mut seen = locked(&self.seen);
-        seen.is_forked = is_forked;
-        seen.forget_history();
-    }
-
-    /// Allows a node to report corruption from now on.
-    pub fn expect_corruption(&self, node: usize) {
-        locked(&self.seen).corrupted.insert(self.nodes[node].name.clone());
     }
 
     /// Advances the simulation by one millisecond, and starts the nodes that are due.
