@@ -32,6 +32,9 @@ async fn a_renewed_lease_survives_leader_changes() {
         let gone = cluster.leader().await;
         cluster.stop(gone).await;
         cluster.nodes[gone].start().await;
+        // Without this, a slow machine could stop each leader before a renewal has reached it.
+        let renewal = tokio::time::timeout(TIMEOUT, lease.valid_past(lease.until()));
+        renewal.await.expect("the new leader renews the lease");
         assert!(lease.is_held(), "the lease must still be held");
     }
     for node in &cluster.nodes {

@@ -34,6 +34,7 @@ async fn the_limits_of_a_node_bind_its_clients_and_not_its_peers() {
     let mut cluster = Cluster::with(2, 3, &[]).await;
     cluster.nodes[2].add_flags(&[("max-value-bytes", "3MiB"), ("max-request-bytes", "4MiB")]);
     cluster.nodes[2].start().await;
+    cluster.ready().await;
     let large = "x".repeat(2 * MIB);
     let lower = &cluster.nodes[0];
     let higher = &cluster.nodes[2];
