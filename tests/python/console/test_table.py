@@ -120,6 +120,9 @@ def test_a_slip_is_named_and_pasted_lines_and_an_empty_text_are_kept(page, clust
     page.type(field("note"), "x" + Keys.BACKSPACE)
     page.type(field("ca"), "")
     page.browser.execute_cdp_cmd("Input.insertText", {"text": "BEGIN\nEND\n"})
+    page.find(field("note")).send_keys("a", Keys.SHIFT, Keys.ENTER, Keys.NULL, "b")
+    assert page.find(field("note")).get_property("value") == "a\nb"
+    page.find(field("note")).send_keys(Keys.BACKSPACE * 3)
     page.type(field("origins"), '["a"],' + Keys.ENTER)
     page.wait_for_text("dialog .notice", "the new one is not")
     save(page, "Save 3 changes")
@@ -244,6 +247,14 @@ def test_ten_thousand_keys_without_a_schema_are_paged_and_stay_text(page, cluste
     page.find(".settings-bar .primary").send_keys(Keys.ENTER)
     save(page, "Save 1 change")
     assert cluster.get("many/00002") == b"two"
+
+
+def test_a_folder_that_is_too_large_for_the_table_opens_on_its_changes(page, cluster):
+    for folder in range(3):
+        cluster.set_many({f"huge/{folder}/{at}": "" for at in range(9000)})
+    page.open("keys/huge/")
+    until("the tab Changes", lambda: "changes" in page.browser.current_url)
+    assert not page.all(".settings")
 
 
 def test_a_reader_gets_no_controls_and_a_stopped_rollout_shows_its_instances(page, cluster):
