@@ -136,7 +136,7 @@ pub struct Record {
     pub good: Mark,
     /// The newest settings that an instance has seen.
     pub latest: Mark,
-    /// Whether a version between `good` and `latest` has failed, and nobody has asked to retry since.
+    /// Whether a version between `good` and `latest` has failed, and no retry was requested since.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_failed: bool,
     /// The attempts that are under way or have failed, while they [matter](Board::matters).

@@ -223,7 +223,7 @@ impl Service {
     ) -> Result<Reply<Effect>, Failure> {
         let checks = &self.0.checks;
         let too_late = || Failure::Other((&Refusal::Unchecked).into());
-        // It depends on this request's own time, or one slow write would turn away all with a shorter deadline.
+        // The margin is capped, so that one slow write does not make later writes with short deadlines fail untried.
         let max_margin = context.deadline.saturating_duration_since(Instant::now()) / 10;
         let turn = checks.turns.of(checks.expected_prefix(command).unwrap_or_default());
         let mut turn = timeout_at(context.deadline, turn.lock()).await.map_err(|_| too_late())?;

@@ -37,7 +37,7 @@ pub(crate) enum Event {
 pub(crate) enum Switch {
     /// It is serving, so it must not be interrupted before it is unlisted.
     InTurn {
-        /// Whether nobody has run the settings yet, so that it is listed only once they have held for a while.
+        /// Whether no instance has run the settings yet, so that it is listed only once they have held for a while.
         is_cautious: bool,
     },
     /// It returns to the settings that it had before its turn.

@@ -427,7 +427,7 @@ impl<C: Clone + PartialEq> Instance<C> {
             return false;
         }
 
-        // Those that cannot take the settings hold nobody up, provided that this instance has really tested them.
+        // Instances that cannot take the settings delay no others, provided that this one has tested the settings.
         let is_excused = |other: &Presence| {
             let has_failed_override = record.attempts.iter().any(|attempt| {
                 let mut suspected = attempt.suspects.overrides.keys();
