@@ -266,6 +266,7 @@ fn apply_request(batch: &Batch, guards: &[v1::Compare]) -> v1::ApplyRequest {
         set_schema: schemas.next(),
         set_schemas: schemas.collect(),
         delete_schemas: batch.schemas.iter().filter_map(|change| change.source.clone()).collect(),
+        if_schemas: batch.schemas.iter().flat_map(|change| change.expected.clone()).collect(),
         ..Default::default()
     }
 }

@@ -54,7 +54,7 @@ pub(crate) fn is_small(changes: &[Change]) -> bool {
 /// part of them may not fit it.
 pub(crate) async fn divide<S: Store>(store: &S, plan: &mut Plan) -> Result<(), S::Error> {
     let mut rest = plan.changes.clone();
-    let schemas_bytes: usize = plan.schemas.iter().map(|change| change.schema.json.len()).sum();
+    let schemas_bytes: usize = plan.schemas.iter().map(SchemaChange::size_bytes).sum();
     if rest.is_empty() && plan.schemas.is_empty() {
         return Ok(());
     }

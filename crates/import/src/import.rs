@@ -128,6 +128,11 @@ impl Import {
             .sum()
     }
 
+    /// The schemas of the backups so far, whether or not the import takes them along.
+    pub fn backup_schemas(&self) -> impl Iterator<Item = &v1::Schema> {
+        self.backup_schemas.values()
+    }
+
     /// Asks the store for what [`Self::merge`] needs to know, if anything.
     ///
     /// # Errors
@@ -171,7 +176,7 @@ impl Import {
 
         let schemas = match own_schema {
             Some(schema) if cluster.schemas.contains(&schema) => Vec::new(),
-            Some(schema) => vec![SchemaChange { schema, source: None }],
+            Some(schema) => vec![SchemaChange { schema, source: None, expected: Vec::new() }],
             None => {
                 let sources = Vec::from_iter(self.backup_schemas.into_values());
                 schemas::take_along(Operation::Import, &sources, &contents, cluster, notices)

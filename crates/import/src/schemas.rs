@@ -14,6 +14,15 @@ pub struct SchemaChange {
     pub schema: v1::Schema,
     /// For a move: the prefix that loses this schema, in the same transaction.
     pub source: Option<String>,
+    /// The `if_schemas` of the request, so that a schema that is set after the plan is not lost.
+    pub(crate) expected: Vec<v1::Schema>,
+}
+
+impl SchemaChange {
+    /// The size of the JSON in its request.
+    pub(crate) fn size_bytes(&self) -> usize {
+        self.expected.iter().chain([&self.schema]).map(|schema| schema.json.len()).sum()
+    }
 }
 
 /// Lists the schemas that apply to any key with a prefix. A node of 0.6 has none.
@@ -46,7 +55,7 @@ pub fn replacement(stored: &[v1::Schema], prefix: &str, json: String, overrides:
 }
 
 /// Whether a key lies under a schema, or among its overrides.
-pub(crate) fn has_key(schema: &v1::Schema, key: &[u8]) -> bool {
+pub fn has_key(schema: &v1::Schema, key: &[u8]) -> bool {
     folders(schema).any(|prefix| key.starts_with(prefix.as_bytes()))
 }
 
@@ -120,8 +129,10 @@ pub(crate) fn take_along(
                 quote_key(source.overrides.as_bytes())
             ));
         }
-        let source = (operation == Operation::Move).then(|| source.prefix.clone());
-        changes.push(SchemaChange { schema, source });
+        let removed = (operation == Operation::Move).then_some(source);
+        let mut expected = vec![v1::Schema { prefix: schema.prefix.clone(), ..Default::default() }];
+        expected.extend(removed.cloned());
+        changes.push(SchemaChange { schema, source: removed.map(|source| source.prefix.clone()), expected });
     }
     changes
 }

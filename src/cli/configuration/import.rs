@@ -13,10 +13,10 @@ use std::sync::Arc;
 
 use clap::Args;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
-use lograft_client::{Client, Error, Reason};
+use lograft_client::{Client, Error, Reason, v1};
 use lograft_document::Schema;
 use lograft_import::lifetime::Omission;
-use lograft_import::schemas::SchemaChange;
+use lograft_import::schemas::has_key;
 use lograft_import::{
     Applied, Import, ImportOptions, Job, Mode, Notice, Notices, Operation, Plan, count_keys, shared_prefix,
 };
@@ -171,11 +171,18 @@ pub fn import(args: &ImportArgs) -> Result<(), Failure> {
         let mut ctrl_c = CtrlC::listen()?;
         let cluster =
             ctrl_c.interruptible(async { Ok(import.consult(client.raw()).await?) }, UNCHANGED).await?;
+        let backup_schemas = import.backup_schemas().cloned().collect();
         let job =
             after_notices(import.merge(&cluster, &mut notices), &mut notices).map_err(Failure::invalid)?;
-        Dialog { preview: args.preview, yes: args.yes, args: &args.client, client, copied: None }
-            .run(&job, &mut ctrl_c)
-            .await
+        let dialog = Dialog {
+            preview: args.preview,
+            yes: args.yes,
+            args: &args.client,
+            client,
+            copied: None,
+            backup_schemas,
+        };
+        dialog.run(&job, &mut ctrl_c).await
     })
 }
 
@@ -195,6 +202,8 @@ struct Dialog<'a> {
     client: Client,
     /// The source and the target of a copy or move.
     copied: Option<copy::Pair<'a>>,
+    /// The schemas of imported backups, whose secrets are masked too.
+    backup_schemas: Vec<v1::Schema>,
 }
 
 impl Dialog<'_> {
@@ -278,11 +287,13 @@ impl Dialog<'_> {
     /// Returns the old and new values, if the plan is to show them.
     async fn masked_diffs(&self, plan: &Plan) -> Result<Option<render::Diffs>, Failure> {
         let Some(mut diffs) = render::diffs(plan) else { return Ok(None) };
-        let mut new_schemas = Vec::new();
-        for SchemaChange { schema, .. } in &plan.schemas {
+        let of_backups =
+            self.backup_schemas.iter().filter(|schema| diffs.keys().any(|key| has_key(schema, key)));
+        let mut other_schemas = Vec::new();
+        for schema in plan.schemas.iter().map(|change| &change.schema).chain(of_backups) {
             // The values must not be printed if it is unknown which of them the schema is meant to mark.
             let parsed = Schema::new(&schema.prefix, &schema.overrides, &schema.json);
-            new_schemas.push(Arc::new(
+            other_schemas.push(Arc::new(
                 parsed.map_err(|why| Failure::invalid(format!("the schema is invalid: {why}")))?,
             ));
         }
@@ -291,7 +302,7 @@ impl Dialog<'_> {
             revision: 0,
             versions: versions.each_mut().map(Option::as_mut),
         });
-        self.preview.secrets.mask(self.client.raw(), sides.collect(), &new_schemas).await?;
+        self.preview.secrets.mask(self.client.raw(), sides.collect(), &other_schemas).await?;
         Ok(Some(diffs))
     }
 

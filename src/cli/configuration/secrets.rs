@@ -40,12 +40,12 @@ impl<'a> Sides<'a> {
 }
 
 impl Reveal {
-    /// Masks the secrets among `changes`, by the stored schemas and by those that are about to be set.
+    /// Masks the secrets among `changes`, by the stored schemas and by others, such as those that are about to be set.
     pub(super) async fn mask(
         self,
         client: &RawClient,
         mut changes: Vec<Sides<'_>>,
-        new_schemas: &[Arc<Schema>],
+        other_schemas: &[Arc<Schema>],
     ) -> Result<(), Error> {
         if self.reveal {
             return Ok(());
@@ -68,7 +68,7 @@ impl Reveal {
 
         let stored = are_secret(client, &keys).await?;
         for ((at, key), is_secret) in owners.into_iter().zip(&keys).zip(stored) {
-            if is_secret || is_marked(new_schemas, key) {
+            if is_secret || is_marked(other_schemas, key) {
                 changes[at].versions.iter_mut().flatten().for_each(|version| version.value_masked = true);
             }
         }

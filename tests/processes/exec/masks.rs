@@ -85,6 +85,24 @@ async fn previews_diffs_and_the_history_mask_secrets_and_reads_deliver_them() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_preview_of_a_backup_masks_its_secrets_even_if_its_schema_stays_behind() {
+    let lab = Lab::with_secrets().await;
+    lab.import("canary/a/", "{limit: 4711, password: horse-2}").await;
+    lab.output("backup monday.db").await;
+    lab.output("schema del app/").await;
+    for prefix in ["app/", "canary/"] {
+        lab.client.delete_prefix(prefix).await.unwrap();
+    }
+    lab.masks("import monday.db --prefix app/hosts/ --dry-run --diff", "app/hosts/a/b/key").await;
+    lab.masks("import monday.db --prefix canary/ --dry-run --diff", "4711").await;
+    lab.masks("import monday.db --exclude app/servers --dry-run --diff", "4710").await;
+    lab.write("open.json", r#"{"properties": {"limit": {}}}"#);
+    lab.masks("import monday.db --prefix app/ --schema open.json --dry-run --diff", "4710").await;
+    lab.output("schema set app/ open.json").await;
+    lab.masks("import monday.db --dry-run --diff", "4710").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_secret_stays_masked_in_the_history_after_it_has_left_the_schema() {
     let lab = Lab::with_secrets().await;
     lab.write("open.json", r#"{"properties": {"limit": {}}}"#);

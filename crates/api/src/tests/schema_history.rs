@@ -311,3 +311,30 @@ async fn a_request_changes_each_schema_once_and_not_too_many() {
     let violation = try_write(&api, &["p/a", "p/z", "q/a"], &[schema("p/", BOTH), schema("q/", BOTH)]).await;
     assert_eq!((reason(violation), state(&api).await), (Reason::SchemaViolation, (0, vec![])));
 }
+
+#[tokio::test]
+async fn a_condition_on_schemas_holds_in_any_order_and_must_name_the_changed_prefixes() {
+    let api = Client::new();
+    write(&api, &[], &[schema("a/", "{}")]).await;
+    let with_overrides = v1::Schema { overrides: "canary/".into(), ..schema("a/", "{}") };
+    for (if_schemas, reason) in [
+        (vec![schema("a/", "{}")], Some(Reason::InvalidRequest)),
+        (vec![schema("a/", "{}"), schema("c/", "")], Some(Reason::InvalidRequest)),
+        (vec![schema("a/", "{}"), schema("b/", ""), schema("c/", "")], Some(Reason::InvalidRequest)),
+        (vec![schema("a/", "{}"), schema("b/", "{}")], Some(Reason::ConditionFailed)),
+        (vec![with_overrides, schema("b/", "")], Some(Reason::ConditionFailed)),
+        (vec![schema("a/", "{}"), schema("b/", "")], None),
+    ] {
+        for dry_run in [true, false] {
+            let request = v1::ApplyRequest {
+                set_schemas: vec![schema("b/", "{}")],
+                delete_schemas: vec!["a/".into()],
+                if_schemas: if_schemas.clone(),
+                dry_run,
+                ..Default::default()
+            };
+            let result = api.call(false).await.unwrap().apply(request).await;
+            assert_eq!(result.err().map(|error| error.reason), reason, "{if_schemas:?}");
+        }
+    }
+}

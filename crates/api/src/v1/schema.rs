@@ -25,10 +25,15 @@ impl Call {
         }
         schemas.extend(apply.delete_schemas.into_iter().map(Schema::deletion));
 
+        let expected = apply.if_schemas.into_iter();
+        let if_schemas =
+            expected.map(|v1::Schema { prefix, json, overrides }| Schema { prefix, overrides, json });
+
         let request = Apply {
             changes: apply.changes.into_iter().map(key_change).collect::<Result<_, _>>()?,
             compare: apply.compare.into_iter().map(txn::compare).collect::<Result<_, _>>()?,
             schemas,
+            if_schemas: if_schemas.collect(),
             message: apply.message,
             dry_run: apply.dry_run,
             request_id: request_id(apply.request_id, apply.issued_revision),

@@ -1,6 +1,7 @@
 //! Applies many changes of keys, and of schemas, in one revision.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use lograft_kv::{
@@ -21,6 +22,8 @@ pub struct Apply {
     pub compare: Vec<Compare>,
     /// The schemas to set or, without any JSON, to delete.
     pub schemas: Vec<Schema>,
+    /// What those must replace; one without any JSON must not exist. Empty if there is no such condition.
+    pub if_schemas: Vec<Schema>,
     /// Why the change is made, for the history.
     pub message: String,
     /// Only check the conditions and the schemas, which needs no permission to write.
@@ -50,7 +53,7 @@ impl Service {
     /// # Errors
     /// Fails like [`Self::txn`], or if a schema is invalid.
     pub async fn apply(&self, context: &RequestContext, request: Apply) -> Result<Reply<bool>, Error> {
-        let Apply { changes, mut compare, mut schemas, message, dry_run, request_id } = request;
+        let Apply { changes, mut compare, mut schemas, if_schemas, message, dry_run, request_id } = request;
         let max_compare = self.limits().max_txn_ops;
         if changes.len() > MAX_APPLIED_KEYS || compare.len() > max_compare {
             let why =
@@ -61,6 +64,8 @@ impl Service {
             return Err(Error::invalid("the request changes neither a key nor a schema"));
         }
         self.check_schema_changes(&mut schemas)?;
+        let if_schemas =
+            (!if_schemas.is_empty()).then(|| expected_digest(&schemas, if_schemas)).transpose()?;
 
         // The memory of one operation also covers its condition, because neither has a result.
         let operations = compare.len() + changes.len();
@@ -83,6 +88,7 @@ impl Service {
 
         let command = Command::Txn(txn).annotated(Annotation {
             schemas,
+            if_schemas,
             is_brief: true,
             ..validate::message(message)?
         });
@@ -112,4 +118,16 @@ impl Service {
         }
         Ok(())
     }
+}
+
+/// Returns the [`Annotation::if_schemas`] that holds if `schemas` replace exactly `expected`.
+fn expected_digest(schemas: &[Schema], expected: Vec<Schema>) -> Result<u64, Error> {
+    let has_same_length = expected.len() == schemas.len();
+    let by_prefix: BTreeMap<_, _> =
+        expected.into_iter().map(|schema| (schema.prefix.clone(), Arc::new(schema))).collect();
+    let replaced: Option<Vec<_>> = schemas.iter().map(|schema| by_prefix.get(&schema.prefix)).collect();
+    let replaced = replaced.filter(|_| has_same_length).ok_or_else(|| {
+        Error::invalid("if_schemas must name each prefix whose schema the request changes once, and no other")
+    })?;
+    Ok(Schema::digest(replaced.into_iter().map(|schema| (!schema.json.is_empty()).then_some(schema))))
 }

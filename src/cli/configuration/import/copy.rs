@@ -107,7 +107,14 @@ pub async fn copy(args: &CopyArgs, operation: Operation) -> Result<(), Failure> 
         hint::keys_below(client.raw(), &options.source).await;
     }
     let copied = Some(Pair { names: [&options.source, &options.target], is_prefix: args.prefix });
-    let dialog = Dialog { preview: args.preview, yes: args.yes, args: &args.client, client, copied };
+    let dialog = Dialog {
+        preview: args.preview,
+        yes: args.yes,
+        args: &args.client,
+        client,
+        copied,
+        backup_schemas: Vec::new(),
+    };
     dialog.run(&job, &mut CtrlC::listen()?).await
 }
 

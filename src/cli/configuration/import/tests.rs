@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use lograft_client::{Action, Client, Error, Reason, Report, Ttl};
 use lograft_continuous_backup::format_time;
+use lograft_import::{CopyOptions, Mode, Notices};
 use lograft_os::clock::unix_time_ms;
 
 use crate::Node;
@@ -160,6 +161,32 @@ async fn a_copy_and_a_move_take_types_and_whole_schemas_along() {
     assert!(warns(&client.rename("c/y/", "e/").prefix().await.unwrap(), "e/ keeps its own"));
     assert_eq!(client.schemas("e/").await.unwrap()[0].json, r#"{"type":"object"}"#);
     assert!(warns(&client.rename("c/x/limit", "away").await.unwrap(), "leave the schema of c/x/"));
+}
+
+#[tokio::test]
+async fn a_copy_and_a_move_keep_a_schema_that_was_set_after_their_plan() {
+    for (removes_source, changed) in [(false, "b/"), (true, "b/"), (true, "a/")] {
+        let node = Node::temporary().await.unwrap();
+        let client = node.client();
+        client.import("a/").text("a.yaml", "limit: 1").schema(SCHEMA).await.unwrap();
+        let options = CopyOptions {
+            source: "a/".into(),
+            target: "b/".into(),
+            prefix: true,
+            removes_source,
+            ..CopyOptions::default()
+        };
+        let mut notices = Notices::default();
+        let job = options.read(client.raw(), &mut notices).await.unwrap();
+        let plan = job.plan(client.raw(), &Mode::default(), &mut notices).await.unwrap();
+
+        client.set_schema(changed, r#"{"type":"object"}"#).await.unwrap();
+        let before = client.schemas("").await.unwrap();
+        let applied = plan.apply(client.raw(), std::future::pending(), &|_| (), &mut notices).await;
+        assert_eq!(client.schemas("").await.unwrap(), before);
+        assert_eq!(applied.failure.unwrap().reason(), Some(Reason::ConditionFailed));
+        assert_eq!(stored(&client, "").await, "a/limit=1<number>");
+    }
 }
 
 #[tokio::test]
