@@ -276,6 +276,8 @@ fn apply_cases() -> Vec<Case> {
         apply("set_schema{prefix:'other/' json:'{}' overrides:'kp/'} dry_run:true", &[READ, OTHER_KEYS]),
         apply("delete_schema:'ks/'", READS_AND_WRITES).after(&[("Kv/Apply", schema)]),
         apply("set_schemas{prefix:'ks/' json:'{}'}", READS_AND_WRITES),
+        apply("delete_schemas:'ks/' if_schemas{prefix:'ks/' json:'{}'}", READS_AND_WRITES)
+            .after(&[("Kv/Apply", "set_schema{prefix:'ks/' json:'{}'}")]),
         apply("delete_schemas:'ks/'", READS_AND_WRITES).after(&[("Kv/Apply", schema)]),
         case("Kv/Schemas", "prefix:'k' start_after:'k'", ANY_USER),
     ]
