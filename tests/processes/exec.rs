@@ -8,9 +8,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::Stdio;
 
-use lograft_client::Client;
+use lograft_client::{Client, Options, RawClient};
 use lograft_harness::process::{Cluster, command};
-use lograft_harness::{in_time, until};
+use lograft_harness::{TIMEOUT, in_time, until};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
@@ -31,7 +31,11 @@ struct Running {
 impl Lab {
     async fn start(nodes: usize) -> Self {
         let cluster = Cluster::start(nodes).await;
-        let client = Client::from(cluster.lograft());
+        // A test may kill any node.
+        let options =
+            Options { endpoints: cluster.endpoints(), command_timeout: TIMEOUT, ..Options::default() };
+        let token = Some(cluster.root_token.clone());
+        let client = Client::from(RawClient::new(&Options { token, ..options }).unwrap());
         Self { cluster, client, dir: tempfile::tempdir().unwrap() }
     }
 

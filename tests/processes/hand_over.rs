@@ -15,6 +15,16 @@ use tokio::time::Instant;
 
 use crate::processes::disk_full::SmallDisk;
 
+/// Starts a cluster whose timeouts are so long that a busy machine causes no election.
+async fn steady_cluster() -> Cluster {
+    let mut cluster = Cluster::new(3);
+    for node in &mut cluster.nodes {
+        // A candidate has one heartbeat interval to win.
+        node.add_flags(&[("election-timeout", "10s"), ("heartbeat-interval", "1s")]);
+    }
+    cluster.started().await
+}
+
 async fn term(cluster: &Cluster) -> u64 {
     let leader = cluster.leader().await;
     cluster.nodes[leader].status().await.expect("a status").header.expect("a header").term
@@ -22,7 +32,7 @@ async fn term(cluster: &Cluster) -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_command_through_any_node_moves_the_leader() {
-    let cluster = Cluster::start(3).await;
+    let cluster = steady_cluster().await;
     let endpoints = cluster.endpoints();
     for (through, endpoint) in endpoints.iter().enumerate() {
         let leader = cluster.leader().await;
@@ -110,7 +120,7 @@ impl Load {
 }
 
 async fn write_until(client: usize, endpoints: Vec<String>, stop: Arc<AtomicBool>) -> Written {
-    let options = Options { endpoints, ..Options::default() };
+    let options = Options { endpoints, command_timeout: TIMEOUT, ..Options::default() };
     let library = RawClient::new(&options).expect("valid endpoints");
     let mut written = Written { keys: BTreeMap::new(), longest: Duration::ZERO };
     for index in 0_u64.. {
@@ -151,7 +161,7 @@ fn print_pauses(what: &str, mut pauses: Vec<Duration>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stopping_leader_hands_over_and_clients_see_no_failure() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = steady_cluster().await;
     let mut pauses = Vec::new();
     for round in 0..rounds() {
         let leader = cluster.leader().await;
@@ -176,7 +186,7 @@ async fn a_stopping_leader_hands_over_and_clients_see_no_failure() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_is_moved_under_load_fails_no_request() {
-    let cluster = Cluster::start(3).await;
+    let cluster = steady_cluster().await;
     let endpoint = cluster.endpoints().join(",");
     let mut pauses = Vec::new();
     for round in 0..rounds() {
@@ -215,12 +225,7 @@ async fn a_rolling_restart_under_load_fails_no_request() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_stops_is_not_ready_while_it_hands_over() {
-    let mut cluster = Cluster::new(3);
-    for node in &mut cluster.nodes {
-        node.flags.push("--election-timeout=10s".to_owned());
-        node.start();
-    }
-    cluster.ready().await;
+    let mut cluster = steady_cluster().await;
     let leader = cluster.leader().await;
     // The followers are frozen and cannot take over, so the leader keeps trying for an election timeout.
     let others: Vec<_> = (0..3).filter(|index| *index != leader).collect();

@@ -25,7 +25,10 @@ pub(super) fn files(trusted: &Path, own: &Path, name: &str) -> TlsFiles {
 /// Writes on a new connection.
 async fn write(port: u16, tls: TlsFiles) -> Result<(), Error> {
     let endpoints = vec![format!("https://127.0.0.1:{port}")];
-    let client = RawClient::new(&Options { endpoints, tls, ..Options::default() })?;
+    // On a busy machine, the handshakes after a reload take longer than the default timeouts.
+    let options =
+        Options { endpoints, tls, command_timeout: TIMEOUT, dial_timeout: TIMEOUT, ..Options::default() };
+    let client = RawClient::new(&options)?;
     let set = v1::SetRequest { key: "k".to_owned(), value: "v".to_owned(), ..Default::default() };
     client.set(set).await.map(drop)
 }

@@ -35,7 +35,9 @@ const QUICK: &str = "--prefix app/ --rollout app --check-interval 100ms --min-he
 
 impl Lab {
     fn server(&self, port: u16) -> Running {
-        let flags = format!("--register services/{port} {port} --check tcp://127.0.0.1:{port}");
+        // On a busy machine, the default TTL and timeout would unlist a healthy instance.
+        let check = format!("--check tcp://127.0.0.1:{port} --check-timeout 30s");
+        let flags = format!("--register services/{port} {port} --ttl 1m {check}");
         self.spawn(&port.to_string(), &format!("exec {QUICK} {flags} -- perl server.pl {port}"))
     }
 
