@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io::IsTerminal;
 use std::os::unix::ffi::OsStrExt;
+use std::pin::pin;
 use std::sync::Arc;
 
 use clap::Args;
-use futures_util::{Stream, TryStreamExt};
+use futures_util::{Stream, TryStreamExt, stream};
 use lograft_client::{Client, Entry, Error, RawClient, v1};
 use lograft_document::Schema;
 use lograft_import::lifetime::{BATCH_KEYS, Lifetime, Lifetimes, Omission};
@@ -141,11 +142,13 @@ async fn write_keys(client: &Client, args: &ExportArgs, prefix: &[u8]) -> Result
         tokio::spawn(async move { client.schemas_for_reading(prefix).await })
     });
     let revision = args.revision(client, prefix).await?;
+    let list = v1::ListRequest { prefix_bytes: prefix.to_vec().into(), revision, ..Default::default() };
+    let entries = pin!(read_ahead(client.raw(), list));
     let mut source = Source {
         client,
         prefix,
         revision,
-        entries: client.list(prefix).at_revision(revision),
+        entries,
         lifetimes: Lifetimes::new(client.raw()),
         ended_leases: None,
         skips_ttls: args.skip_ttl,
@@ -187,6 +190,8 @@ async fn write_keys(client: &Client, args: &ExportArgs, prefix: &[u8]) -> Result
                 return Ok(());
             }
         }
+        // The runtime has one thread, on which the next page is received too.
+        tokio::task::yield_now().await;
     }
 
     if !jsonl.is_empty() {
@@ -203,6 +208,21 @@ async fn write_keys(client: &Client, args: &ExportArgs, prefix: &[u8]) -> Result
         None => Vec::new(),
     };
     print_whole(args, prefix, &collected.iter().collect::<Vec<_>>(), &schemas)
+}
+
+/// Lists keys one page ahead of their reader, so that the node prepares a page while the one before it is written.
+fn read_ahead(client: &RawClient, first: v1::ListRequest) -> impl Stream<Item = Result<Entry, Error>> {
+    let fetch = move |mut request| {
+        let client = client.clone();
+        tokio::spawn(async move { client.list_page(&mut request).await.map(|page| (page, request)) })
+    };
+    let pages = stream::try_unfold(Some(fetch(first)), move |fetching| async move {
+        let Some(fetching) = fetching else { return Ok::<_, Error>(None) };
+        let (page, next) = fetching.await.expect("listing keys should not panic")?;
+        let entries = stream::iter(page.kvs.into_iter().map(|pair| Ok(Entry::from(pair))));
+        Ok(Some((entries, page.more.then(|| fetch(next)))))
+    });
+    pages.try_flatten()
 }
 
 fn print_whole(
