@@ -106,6 +106,11 @@ impl Error {
         matches!(self, Self::Invalid(_) | Self::Denied(_) | Self::Rejected(_))
     }
 
+    /// Whether the caller's access was withdrawn. A token that has merely expired is usually replaced soon.
+    pub(crate) fn is_revocation(&self) -> bool {
+        matches!(self, Self::Denied(cause) if cause.reason != Some(Reason::TokenExpired))
+    }
+
     /// Explains that an older node does not know a method.
     pub(crate) fn for_new_method(self) -> Self {
         if self.reason() != Some(Reason::UnknownMethod) {

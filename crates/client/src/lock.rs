@@ -349,7 +349,7 @@ impl RawClient {
             let found = loop {
                 match self.get(get.clone()).await {
                     Ok(found) => break found,
-                    Err(denied @ Error::Denied(_)) => return Err(denied),
+                    Err(denial) if denial.is_revocation() => return Err(denial),
                     Err(_) => sleep(RETRY).await,
                 }
             };

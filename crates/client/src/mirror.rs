@@ -157,7 +157,7 @@ impl MirrorRequest {
                 retry.failed("opened from its file", error);
                 sender.send_modify(|state| state.error = Some(error.clone()));
             }
-            (Err(denial @ Error::Denied(_)), Some(file)) => {
+            (Err(denial), Some(file)) if denial.is_revocation() => {
                 file.store(None).await;
                 return Err(denial.clone());
             }
@@ -241,6 +241,10 @@ impl<T> State<T> {
 
     fn denial(&self) -> Option<&Error> {
         self.error.as_ref().filter(|error| matches!(error, Error::Denied(_)))
+    }
+
+    fn is_revoked(&self) -> bool {
+        self.error.as_ref().is_some_and(Error::is_revocation)
     }
 
     /// The latest revision that has arrived, whether or not it is valid.

@@ -36,9 +36,9 @@ pub(super) struct MirrorFile {
     size_bytes: usize,
 }
 
-/// Returns the version that the file should have; `None` during a denial.
+/// Returns the version that the file should have; `None` while the access to its keys is revoked.
 fn wanted_version<T>(state: &State<T>) -> Option<u64> {
-    state.denial().is_none().then_some(state.version)
+    (!state.is_revoked()).then_some(state.version)
 }
 
 impl MirrorFile {
@@ -86,7 +86,7 @@ impl MirrorFile {
             if self.stored.is_some() {
                 let pause = WRITE_PAUSE.max(Duration::from_secs(self.size_bytes as u64) / BYTES_PER_SECOND);
                 // A denial deletes the file at once.
-                let is_denied = |state: &State<T>| self.stored != Some(None) && state.denial().is_some();
+                let is_denied = |state: &State<T>| self.stored != Some(None) && state.is_revoked();
                 drop(timeout(pause, state.wait_for(is_denied)).await);
             } else {
                 self.retry.pause().await;

@@ -290,8 +290,9 @@ fn abandoned() -> Error {
 }
 
 fn mark_stale(state: &watch::Sender<State>, retry: &mut Retry, error: Error) {
-    // An outage does not lift a denial.
-    if state.borrow().denial().is_some() && !matches!(error, Error::Denied(_)) {
+    // An outage does not lift a denial, nor does an expiry lift a revocation.
+    let severity = |error: &Error| (matches!(error, Error::Denied(_)), error.is_revocation());
+    if state.borrow().denial().is_some_and(|denial| severity(&error) < severity(denial)) {
         return;
     }
     state.send_modify(|state| state.error = Some(error.clone()));
