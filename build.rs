@@ -29,13 +29,15 @@ const ETCD_PROTOS: [&str; 5] =
 const PACKAGE: &str = "lograft.v1.";
 
 /// The requests that are accepted as HTTP bodies. Only these and their nested messages get deserializers.
-const BODIES: [&str; 8] = [
+const BODIES: [&str; 10] = [
     "TxnRequest",
     "ApplyRequest",
     "ImportRequest",
     "CopyRequest",
     "DescribeRequest",
     "LoginRequest",
+    "SignInRequest",
+    "ChangePasswordRequest",
     "ChangeAuthRequest",
     "MemberChangeRequest",
 ];
@@ -69,7 +71,11 @@ const OMITTED_IF_DEFAULT: Fields = &[
     ("StatusResponse", &["leader_id", "others", "write_blockers", "incidents", "set_aside"]),
     ("OtherMember", &["error"]),
     ("Role", &["ranges"]),
-    ("ShowAuthResponse", &["users_with_password", "rate_limits", "rules"]),
+    (
+        "ShowAuthResponse",
+        &["users_with_password", "rate_limits", "rules", "issuers", "bindings", "blocked_users"],
+    ),
+    ("Issuer", &["ca_pem", "jwks", "client_id", "client_secret", "scopes"]),
     ("RateLimit", &["user", "address", "refusals"]),
     ("NodeSamples", &["error"]),
     ("TreeEntry", &["keys", "lease"]),
@@ -102,6 +108,11 @@ const REQUIRED: Fields = &[
     ("Token", &["sha256"]),
     ("Password", &["user", "password"]),
     ("LoginRequest", &["user", "password"]),
+    ("SignInRequest", &["issuer", "code", "code_verifier", "redirect_uri"]),
+    ("ChangePasswordRequest", &["old_password", "new_password"]),
+    ("Issuer", &["name", "url"]),
+    ("Binding", &["name", "issuer", "claims", "roles"]),
+    ("Claim", &["name", "value"]),
 ];
 
 /// Fields that are rejected in a request, because they belong to the enclosing transaction or to a response.
@@ -111,6 +122,7 @@ const REFUSED: Fields = &[
     ("DeleteRangeRequest", &["limit", "if_lease", "request_id", "issued_revision", "message"]),
     ("Token", &["created_s", "expires_s"]),
     ("RateLimit", &["refusals"]),
+    ("Issuer", &["key_source", "key_ids"]),
 ];
 
 /// Request fields for which `null` is accepted and means "absent".
@@ -125,7 +137,8 @@ const NULLABLE: Fields = &[
 const CHECKED_BY_HAND: [&str; 3] = ["SetRequest", "KeyChange", "ChangeAuthRequest"];
 
 /// Messages with a password or a token. `src/lib.rs` gives them a `Debug` that omits it.
-const WITH_SECRETS: [&str; 3] = ["LoginRequest", "LoginResponse", "Password"];
+const WITH_SECRETS: [&str; 6] =
+    ["LoginRequest", "LoginResponse", "Password", "ChangePasswordRequest", "SignInRequest", "Issuer"];
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=proto");

@@ -28,6 +28,7 @@ pub mod operate;
 pub mod read_write;
 pub mod render;
 pub mod run;
+mod saved_login;
 pub mod subcommands;
 pub mod terminal;
 
@@ -167,6 +168,10 @@ fn run_access(subcommand: AccessCommand) -> Result<(), Failure> {
         AccessCommand::Role(subcommand) => operate::auth::role(&subcommand),
         AccessCommand::User(subcommand) => operate::auth::user(&subcommand),
         AccessCommand::Token(subcommand) => operate::auth::token(&subcommand),
+        AccessCommand::Issuer(subcommand) => operate::federation::issuer(&subcommand),
+        AccessCommand::Binding(subcommand) => operate::federation::binding(&subcommand),
+        AccessCommand::Login(args) => operate::login::login(&args),
+        AccessCommand::Logout(args) => operate::login::logout(&args),
         AccessCommand::Limit(subcommand) => operate::limit::run(&subcommand),
         AccessCommand::Cert(subcommand) => operate::cert::run(&subcommand),
     }

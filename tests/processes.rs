@@ -22,6 +22,7 @@ mod etcd;
 mod etcd_ports;
 mod exec;
 mod fd_limit;
+mod federation;
 mod frozen;
 mod hand_over;
 mod health;

@@ -46,6 +46,9 @@ auth:
   # Let every pod in Kubernetes read and write all keys. Without it, the chart needs auth.secretName or
   # tls.clientSecretName. It has no effect beside either.
   allowAnonymous: false
+  # Accept the service account tokens of this Kubernetes that have this audience, such as lograft-prod. A pod then
+  # needs no secret: `lograft binding set --issuer kubernetes` gives it its roles.
+  kubernetesAudience: ""
 
 # Continuous backup, for example to s3://bucket/prod.
 backup:

@@ -90,14 +90,34 @@ impl ClientArgs {
     /// Builds the client options for `endpoints`.
     pub fn options(&self, endpoints: Vec<String>) -> Result<Options, Failure> {
         let authenticated = self.authenticated.get_or_init(|| Ok(self.credentials()?.into_options()?));
-        Ok(Options {
-            endpoints,
+        let Options { token, token_source, .. } = authenticated.clone()?;
+        Ok(Options { endpoints, token_source, ..self.options_with_token(token) })
+    }
+
+    /// Builds the client options with this token in place of those in the flags, the environment and the saved login.
+    pub fn options_with_token(&self, token: Option<String>) -> Options {
+        Options {
+            endpoints: self.endpoints.urls().iter().map(HttpUrl::endpoint).collect(),
+            token,
             insecure_token: self.insecure_token,
             tls: self.tls(),
             dial_timeout: self.dial_timeout,
             command_timeout: self.timeout(),
-            ..authenticated.clone()?
-        })
+            ..Options::default()
+        }
+    }
+
+    /// Where `lograft login` saves its token for these endpoints.
+    pub fn login_path(&self) -> Result<PathBuf, String> {
+        super::saved_login::path(&self.endpoints.urls(), self.tls().cacert.as_deref())
+    }
+
+    /// Whether a credential is given, which takes precedence over a saved login.
+    pub fn has_other_credential(&self) -> bool {
+        self.token_file.is_some()
+            || self.username.is_some()
+            || self.tls().cert.is_some()
+            || !matches!(Credentials::from_env(), Ok(Credentials::None))
     }
 
     /// The flags, quoted for a shell, that make another command in the same environment reach the same cluster as the
@@ -135,7 +155,13 @@ impl ClientArgs {
                 user: user.clone(),
                 password: super::terminal::password::password()?,
             }),
-            (None, None) => Ok(Credentials::from_env()?),
+            (None, None) if self.has_other_credential() => Ok(Credentials::from_env()?),
+            // A CA file that cannot be read is reported when the client connects.
+            (None, None) => Ok(self
+                .login_path()
+                .ok()
+                .filter(|path| path.exists())
+                .map_or(Credentials::None, Credentials::TokenFile)),
         }
     }
 

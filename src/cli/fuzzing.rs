@@ -61,7 +61,9 @@ pub fn arguments(bytes: &[u8]) -> &'static str {
         CliCommand::Configuration(ConfigurationCommand::Cp(args)) => client(&args.client),
         CliCommand::Configuration(ConfigurationCommand::Mv(args)) => client(&args.client),
         CliCommand::Keys(KeyCommand::Ttl(args)) => client(&args.client),
-        CliCommand::Access(AccessCommand::Whoami(args)) => client(&args),
+        CliCommand::Access(
+            AccessCommand::Whoami(args) | AccessCommand::Login(args) | AccessCommand::Logout(args),
+        ) => client(&args),
         CliCommand::Keys(KeyCommand::Watch(args)) => client(&args.client),
         CliCommand::Configuration(ConfigurationCommand::History(args)) => client(&args.client),
         CliCommand::Configuration(ConfigurationCommand::Diff(args)) => client(&args.client),
@@ -77,7 +79,9 @@ pub fn arguments(bytes: &[u8]) -> &'static str {
         CliCommand::Access(AccessCommand::Auth(_))
         | CliCommand::Access(AccessCommand::Role(_))
         | CliCommand::Access(AccessCommand::User(_))
-        | CliCommand::Access(AccessCommand::Token(_))
+        | CliCommand::Access(
+            AccessCommand::Token(_) | AccessCommand::Issuer(_) | AccessCommand::Binding(_),
+        )
         | CliCommand::Configuration(ConfigurationCommand::Schema(_))
         | CliCommand::Access(AccessCommand::Limit(_)) => "auth",
         CliCommand::Observe(ObserveCommand::Log(_))

@@ -66,8 +66,15 @@ fn assert_covers(methods: Vec<MethodDescriptor>, calls: impl IntoIterator<Item =
 
 #[test]
 fn the_permission_table_covers_the_api() {
-    let only_in_responses =
-        ["Role.used", "User.tokens", "Token.created_s", "Token.expires_s", "RateLimit.refusals"];
+    let only_in_responses = [
+        "Role.used",
+        "User.tokens",
+        "Token.created_s",
+        "Token.expires_s",
+        "RateLimit.refusals",
+        "Issuer.key_source",
+        "Issuer.key_ids",
+    ];
     assert_covers(
         methods(),
         permissions::cases("position").into_iter().map(|case| case.call),

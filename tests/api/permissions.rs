@@ -83,8 +83,15 @@ impl Case {
     }
 
     fn is_public(&self) -> bool {
-        ["Cluster/Health", "Auth/Login", "etcd.Auth/AuthStatus", "etcd.Auth/Authenticate"]
-            .contains(&self.call.name)
+        [
+            "Cluster/Health",
+            "Auth/Login",
+            "Auth/Providers",
+            "Auth/SignIn",
+            "etcd.Auth/AuthStatus",
+            "etcd.Auth/Authenticate",
+        ]
+        .contains(&self.call.name)
     }
 
     /// The callers who must be denied. For each need, one user has every other permission.
@@ -393,6 +400,9 @@ fn admin_cases() -> Vec<Case> {
         keys{prefix:'p' read:true write:true} ranges{from:'a' to:'c' read:true write:true}
         quota{keys:1 bytes:1 leases:1 watches:1}}";
     let user = "set_user{name:'u' roles:'r'}";
+    let issuer = r#"set_issuer{name:'i' url:'https://issuer.example' audiences:'a' required_claims{name:'n' value:'v'}
+        jwks:'{"keys":[{"kty":"OKP","crv":"Ed25519","x":"AAAA"}]}'}"#;
+    let binding = "set_binding{name:'b' issuer:'i' claims{name:'sub' value:'u'} roles:'root'}";
     let sha256 = "0".repeat(64);
     let token = format!("add_token{{user:'u' sha256:'{sha256}' expires_in_s:3600}}");
     let add = "changes{add{name:'new' peer_urls:'http://127.0.0.1:1' no_auto_promote:true}}";
@@ -431,6 +441,29 @@ fn admin_cases() -> Vec<Case> {
         auth("remove_rate_limit{address:'10.0.0.7'}")
             .after(&[("Auth/Change", "set_rate_limit{address:'10.0.0.7' requests_per_s:1}")]),
         auth("set_rules:'lograft'"),
+        Case {
+            permitted: Code::InvalidArgument,
+            ..case("Auth/ChangePassword", "old_password:'guess' new_password:'p'", ANY_USER)
+        },
+        case("Auth/Providers", "", ANY_USER),
+        Case {
+            permitted: Code::NotFound,
+            ..case("Auth/SignIn", "issuer:'none' code:'c' code_verifier:'v' redirect_uri:'r'", ANY_USER)
+        },
+        auth(issuer),
+        // A client needs the discovery document, and not given keys.
+        Case {
+            permitted: Code::InvalidArgument,
+            ..auth(
+                &issuer
+                    .replace("name:'i'", "name:'i' client_id:'c' client_secret:'s' scopes:'s' ca_pem:'ca'"),
+            )
+        },
+        auth(binding).after(&[("Auth/Change", issuer)]),
+        auth("block_user:'i:u'").after(&[("Auth/Change", issuer)]),
+        auth("unblock_user:'i:u'").after(&[("Auth/Change", issuer), ("Auth/Change", "block_user:'i:u'")]),
+        auth("remove_binding:'b'").after(&[("Auth/Change", issuer), ("Auth/Change", binding)]),
+        auth("remove_issuer:'i'").after(&[("Auth/Change", issuer)]),
         auth("remove_user:'u'").after(&[("Auth/Change", user)]),
         auth("remove_role:'r'").after(&[("Auth/Change", role)]),
         members(add),

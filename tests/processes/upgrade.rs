@@ -32,6 +32,16 @@ async fn start_upgraded(auto_finalize_after: &str) -> Cluster {
     cluster
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn issuers_wait_for_the_end_of_an_upgrade() {
+    let cluster = start_upgraded("1h").await;
+    let issuer = super::federation::provider::Provider::start().await;
+    let set = || admin(&cluster.nodes[0], &["issuer", "set", "ci", &issuer.url, "--audience", "lograft"]);
+    assert!(set().unwrap_err().contains("the upgrade is not finalized"));
+    admin(&cluster.nodes[0], &["upgrade", "--finalize"]).unwrap();
+    until("the issuer is accepted", async || set().is_ok()).await;
+}
+
 fn directory_format(node: &Node) -> Value {
     let meta = fs::read_to_string(node.data_dir.join("meta.json")).expect("the metadata exists");
     serde_json::from_str::<Value>(&meta).expect("JSON")["format_version"].take()

@@ -47,7 +47,7 @@ pub struct Nesting(pub fn(usize) -> Option<&'static Nesting>);
 pub static FLAT: Nesting = Nesting(|_| None);
 pub(crate) static TXN: Nesting = Nesting(|field| matches!(field, 2 | 3).then_some(&OP));
 static OP: Nesting = Nesting(|field| (field == 6).then_some(&TXN));
-pub(crate) static CHANGE_AUTH: Nesting = Nesting(|field| matches!(field, 2 | 4).then_some(&FLAT));
+pub(crate) static CHANGE_AUTH: Nesting = Nesting(|field| matches!(field, 2 | 4 | 12 | 14).then_some(&FLAT));
 pub(crate) static MEMBER_CHANGES: Nesting = Nesting(|field| (field == 1).then_some(&MEMBER_CHANGE));
 static MEMBER_CHANGE: Nesting = Nesting(|field| matches!(field, 1 | 4).then_some(&FLAT));
 

@@ -80,6 +80,7 @@ pub const fn code(error: &Error) -> Code {
         | Reason::NoLeader
         | Reason::LeaderChanged
         | Reason::NodeLagging
+        | Reason::IssuerUnavailable
         | Reason::OutcomeUnknown
         | Reason::Bootstrapping
         | Reason::Rejoining

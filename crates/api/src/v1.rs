@@ -7,6 +7,7 @@
 mod auth;
 mod browse;
 mod cluster;
+mod federation;
 mod history;
 mod import;
 mod kv;

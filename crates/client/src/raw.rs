@@ -229,7 +229,34 @@ impl RawClient {
         self.read("/lograft.v1.Auth/WhoAmI", &v1::WhoAmIRequest {}).await
     }
 
-    /// Enables or disables auth, or changes a role, user or token.
+    /// Returns the issuers through which people can sign in.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn providers(&self) -> Result<v1::ProvidersResponse, Error> {
+        self.read("/lograft.v1.Auth/Providers", &v1::ProvidersRequest {}).await.map_err(Error::for_new_method)
+    }
+
+    /// Ends the login whose token this client has.
+    ///
+    /// # Errors
+    /// See [`Error`]: [`Error::UnknownOutcome`] if the login may or may not have ended.
+    pub async fn logout(&self) -> Result<v1::LogoutResponse, Error> {
+        self.write("/lograft.v1.Auth/Logout", v1::LogoutRequest {}).await
+    }
+
+    /// Replaces the caller's own password, and ends the caller's logins.
+    ///
+    /// # Errors
+    /// See [`Error`]: [`Error::UnknownOutcome`] if the password may or may not have changed.
+    pub async fn change_password(
+        &self,
+        request: v1::ChangePasswordRequest,
+    ) -> Result<v1::ChangeAuthResponse, Error> {
+        self.write("/lograft.v1.Auth/ChangePassword", request).await.map_err(Error::for_new_method)
+    }
+
+    /// Enables or disables auth, or changes a role, user, token, issuer or binding.
     ///
     /// # Errors
     /// See [`Error`]: [`Error::UnknownOutcome`] if the change may or may not have been made.

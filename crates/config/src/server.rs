@@ -85,6 +85,8 @@ pub struct ServerConfig {
     pub restore_keeps_ttls: bool,
     /// The file with a token that the user `root` gets once, when auth is enabled.
     pub root_token_file: Option<PathBuf>,
+    /// The audience with which the node accepts the service account tokens of its own Kubernetes.
+    pub kubernetes_audience: Option<String>,
     /// Whether to disable auth for the whole cluster, to recover from lost operator credentials.
     pub disable_auth: bool,
     /// Whether the node reports its status to systemd. A node inside another program must not speak for that program.
@@ -365,6 +367,8 @@ impl ServerConfig {
             restores_tentatively: false,
             restore_keeps_ttls: false,
             root_token_file: file(layers, "root-token-file"),
+            kubernetes_audience: Some(layers.text("kubernetes-audience").to_owned())
+                .filter(|text| !text.is_empty()),
             disable_auth: layers.is_on("disable-auth")?,
             notifies_systemd: true,
             etcd_version: etcd_version(layers)?,

@@ -203,6 +203,14 @@ pub const SETTINGS: &[Setting] = &[
         "root-token-file",
         "File with a token from `lograft token generate`. The node gives it to the user root and enables authentication before it serves any request, once for each token. The file is read again when it changes",
     ),
+    Setting {
+        group: NODE,
+        name: "kubernetes-audience",
+        value_name: "AUDIENCE",
+        kind: Kind::Text,
+        default: None,
+        help: "Accept the service account tokens of the Kubernetes in which this node runs, if they have this audience. They get their roles from the bindings of the issuer `kubernetes`",
+    },
     switch(
         NODE,
         "disable-auth",

@@ -50,6 +50,7 @@ impl Failure {
             Reason::ShuttingDown
                 | Reason::LeaderChanged
                 | Reason::NodeLagging
+                | Reason::IssuerUnavailable
                 | Reason::Bootstrapping
                 | Reason::Rejoining
                 | Reason::Repairing
@@ -153,6 +154,7 @@ fn equivalent(error: &Error) -> Option<(Code, &'static str)> {
         | Reason::Bootstrapping
         | Reason::Rejoining
         | Reason::OutcomeUnknown
+        | Reason::IssuerUnavailable
         | Reason::NodeLagging => (Code::Unavailable, TIMED_OUT),
         Reason::Corrupt => (Code::DataLoss, "etcdserver: corrupt cluster"),
         Reason::ShuttingDown | Reason::Repairing => (Code::Unavailable, "etcdserver: server stopped"),

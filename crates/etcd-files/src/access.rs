@@ -83,11 +83,11 @@ pub(super) fn export(access: &Access) -> (Vec<authpb::User>, Vec<authpb::Role>) 
         roles.remove(ROOT);
         roles.insert(name, limited.clone());
     }
-    for (_, user) in users.iter_mut().filter(|(name, _)| access.is_operator(name)) {
+    for (_, user) in users.iter_mut().filter(|(name, _)| access.is_operator(&name.as_str().into())) {
         user.roles.insert(ROOT.to_owned());
     }
     if access.enabled
-        && !access.is_operator(ROOT)
+        && !access.is_operator(&ROOT.into())
         && let Some(limited) = users.remove(ROOT)
     {
         users.insert(unused_name(&access.users), limited);

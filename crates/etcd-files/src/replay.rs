@@ -243,7 +243,7 @@ impl State {
     }
 
     fn is_admin(&self, sender: &Sender) -> bool {
-        !self.data.access.enabled || self.data.access.is_operator(&sender.user)
+        !self.data.access.enabled || self.data.access.is_operator(&sender.user.as_str().into())
     }
 
     /// etcd refuses a request that was authenticated before the latest change of any user or role.
@@ -251,7 +251,7 @@ impl State {
         let range = || key_range(Bytes::copy_from_slice(key), Bytes::copy_from_slice(end));
         !self.data.access.enabled
             || sender.auth_revision >= self.auth_revision.max(1)
-                && self.data.access.has(&sender.user, &privilege(range()))
+                && self.data.access.has(&sender.user.as_str().into(), &privilege(range()))
     }
 
     fn may_write_attached(&self, sender: &Sender, lease: i64) -> bool {
@@ -316,7 +316,7 @@ impl State {
             _ => Err(uncertain("its password is not hashed")),
         };
         Ok(match request {
-            Auth::Enable(_) => access.is_operator(ROOT).then_some(AccessChange::Enable),
+            Auth::Enable(_) => access.is_operator(&ROOT.into()).then_some(AccessChange::Enable),
             Auth::Disable(_) => Some(AccessChange::Disable),
             Auth::UserAdd(request) if access.users.contains_key(&request.name) => None,
             Auth::UserChangePassword(request) if !access.users.contains_key(&request.name) => None,

@@ -16,17 +16,21 @@
 //! A user authenticates with a certificate, with a token of which only the SHA-256 is stored, or with a password of
 //! which only the bcrypt hash is stored. The state machine has no clock, so the node that authenticates a request
 //! checks expiry, and the node that needs the space of an expired token removes it.
+//!
+//! A caller whom an identity provider has authenticated is not a stored user, and gets its roles from [`federation`].
 
 mod change;
+pub(crate) mod federation;
 mod grants;
 mod permission;
 mod rate_limit;
 mod rules;
 mod size;
 pub(crate) mod state;
+mod subject;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -34,10 +38,12 @@ use twox_hash::XxHash3_64;
 
 use crate::command::selection::{KeyRange, joined};
 pub use change::AccessChange;
+use federation::{Federation, SignIn};
 pub(crate) use grants::{GrantCache, Grants, KeySet};
 pub use permission::KeyPermission;
 pub use rate_limit::{LimitedClient, MAX_RATE_LIMITS, RateLimit};
 pub use rules::PermissionRules;
+pub use subject::{ExternalUser, Subject};
 
 /// The maximum size of all roles and users in a snapshot, without their logins, in bytes. Must never change: nodes with
 /// different limits would diverge.
@@ -85,6 +91,12 @@ pub struct Access {
     /// The SHA-256 of each token that [`AccessChange::AddRootToken`] must not add again, even if it was revoked.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub root_tokens: BTreeSet<String>,
+    /// The issuers and their bindings. Each change makes a new `Arc`, so its address identifies the contents.
+    #[serde(default, skip_serializing_if = "lograft_types::is_default")]
+    pub federation: Arc<Federation>,
+    /// The logins of people who have signed in through an issuer, keyed by the SHA-256 of their token in hexadecimal.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub sign_ins: BTreeMap<String, SignIn>,
 }
 
 /// A token that a user has received in exchange for their current password.
@@ -222,13 +234,16 @@ impl Access {
             cache: _,
             rate_limits: _,
             root_tokens: _,
+            federation,
+            sign_ins: _,
         } = self;
         (*enabled, *rules, *base_epoch) == (other.enabled, other.rules, other.base_epoch)
-            && (roles, users, logouts) == (&other.roles, &other.users, &other.logouts)
+            && (roles, users, logouts, federation)
+                == (&other.roles, &other.users, &other.logouts, &other.federation)
     }
 
     /// Whether the user holds the privilege.
-    pub fn has(&self, user: &str, privilege: &Privilege) -> bool {
+    pub fn has(&self, user: &Subject<'_>, privilege: &Privilege) -> bool {
         let grants = self.grants(user);
         match privilege {
             Privilege::Read(range) => grants.readable.covers(range),
@@ -246,36 +261,36 @@ impl Access {
     }
 
     /// Returns `privilege` if the user lacks it.
-    pub fn missing_privilege(&self, user: &str, privilege: Privilege) -> Option<Privilege> {
+    pub fn missing_privilege(&self, user: &Subject<'_>, privilege: Privilege) -> Option<Privilege> {
         (!self.has(user, &privilege)).then_some(privilege)
     }
 
     /// The roles of a user that have a quota, with their names.
-    pub fn quotas_of(&self, user: &str) -> impl Iterator<Item = (&str, &Role)> {
+    pub fn quotas_of(&self, user: &Subject<'_>) -> impl Iterator<Item = (&str, &Role)> + use<'_> {
         let names = self.grants(user).quota_roles.clone();
         let roles = names.into_iter().filter_map(|name| self.roles.get_key_value(&name));
         roles.map(|(name, role)| (name.as_str(), role))
     }
 
-    /// The users who have a role.
+    /// The local users who have a role.
     pub fn users_of(&self, role: &str) -> impl Iterator<Item = &str> {
         let has = move |(_, user): &(&String, &User)| user.roles.contains(role);
         self.users.iter().filter(has).map(|(name, _)| name.as_str())
     }
 
     /// Whether the user has an operator role.
-    pub fn is_operator(&self, user: &str) -> bool {
+    pub fn is_operator(&self, user: &Subject<'_>) -> bool {
         self.has(user, &Privilege::Operate)
     }
 
-    /// Returns the users who have an operator role.
+    /// Returns the local users who have an operator role.
     pub fn operators(&self) -> impl Iterator<Item = (&String, &User)> {
         // `is_operator` would compute the grants of every user.
-        self.users.iter().filter(|(name, _)| self.roles_of(name).any(|role| role.operator))
+        self.users.iter().filter(|(name, _)| self.roles_of(&name.as_str().into()).any(|role| role.operator))
     }
 
     /// Whether the user may read a key's metadata (everything but its value).
-    pub fn can_read_metadata(&self, user: &str, key: &Bytes) -> bool {
+    pub fn can_read_metadata(&self, user: &Subject<'_>, key: &Bytes) -> bool {
         self.reveals_metadata(&self.grants(user), key)
     }
 
@@ -291,9 +306,12 @@ impl Access {
     }
 
     /// Returns the roles of a user; none if there is no such user.
-    pub fn roles_of(&self, user: &str) -> impl Iterator<Item = &Role> {
-        let roles = self.users.get(user).into_iter().flat_map(|user| &user.roles);
-        roles.filter_map(|role| self.role(role))
+    pub fn roles_of<'a>(&'a self, user: &'a Subject<'_>) -> impl Iterator<Item = &'a Role> {
+        let names = match user {
+            Subject::Local(name) => self.users.get(&**name).map(|user| &user.roles),
+            Subject::External(user) => Some(&user.roles),
+        };
+        names.into_iter().flatten().filter_map(|role| self.role(role))
     }
 
     /// Returns a role, including [`ROOT`] if that is not defined.

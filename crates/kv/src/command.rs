@@ -8,13 +8,16 @@ pub(crate) mod json;
 pub(crate) mod selection;
 pub(crate) mod txn;
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use lograft_types::level::Feature;
 use lograft_types::{LeaseId, LogIndex, Revision};
 use serde::{Deserialize, Serialize};
 
 use crate::CompareTarget;
-use crate::access::AccessChange;
+use crate::access::federation::FederationChange;
+use crate::access::{AccessChange, ExternalUser, Subject};
 use crate::command::annotation::Annotation;
 use crate::command::txn::Txn;
 use crate::leases::types::{Checkpoint, Label};
@@ -145,6 +148,14 @@ pub enum UserRef {
         /// See [`User::password_id`](crate::User::password_id).
         password_id: u64,
     },
+    /// A caller whom an issuer has authenticated.
+    External {
+        /// The caller's name and roles.
+        external: Arc<ExternalUser>,
+        /// The [version](crate::Federation::version) from which those follow. It must be the same when the command is
+        /// applied.
+        version: u64,
+    },
 }
 
 impl UserRef {
@@ -152,6 +163,15 @@ impl UserRef {
     pub fn user(&self) -> &str {
         match self {
             Self::User(user) | Self::Token { user, .. } | Self::Password { user, .. } => user,
+            Self::External { external, .. } => &external.name,
+        }
+    }
+
+    /// The user whose permissions the command has.
+    pub fn subject(&self) -> Subject<'_> {
+        match self {
+            Self::User(user) | Self::Token { user, .. } | Self::Password { user, .. } => user.as_str().into(),
+            Self::External { external, .. } => Subject::External(Arc::clone(external)),
         }
     }
 }
@@ -201,6 +221,8 @@ impl Command {
             Self::Access(AccessChange::SetRateLimit(_) | AccessChange::RemoveRateLimit(_)) => {
                 Some(Feature::RateLimits)
             }
+            Self::Access(AccessChange::Federation(_)) => Some(Feature::Federation),
+            Self::Access(AccessChange::ChangePassword { .. }) => Some(Feature::OwnPassword),
             Self::Noop => Some(Feature::Noop),
             Self::Compact { purge: true, .. } => Some(Feature::Purge),
             Self::Access(AccessChange::AddRootToken { .. }) => Some(Feature::RootTokenOnce),
@@ -285,8 +307,8 @@ impl Command {
         }
     }
 
-    /// Whether the command can only shrink the state, apart from passwords, logins and rate limits, whose size is
-    /// bounded.
+    /// Whether the command can only shrink the state, apart from passwords, logins, issuers, blocks and rate limits,
+    /// whose size is bounded.
     pub fn only_deletes(&self) -> bool {
         match self {
             Self::Delete { .. } | Self::Revoke { .. } | Self::Noop | Self::CompactTombstones { .. } => true,
@@ -308,9 +330,13 @@ impl Command {
                 | AccessChange::RevokeRole { .. }
                 | AccessChange::RevokePermission { .. }
                 | AccessChange::SetPassword { .. }
+                | AccessChange::ChangePassword { .. }
                 | AccessChange::Login { .. }
                 | AccessChange::Logout { .. },
             ) => true,
+            Self::Access(AccessChange::Federation(change)) => {
+                !matches!(change, FederationChange::SetBinding { .. })
+            }
             Self::Set { .. }
             | Self::Bump { .. }
             | Self::Upgrade { .. }

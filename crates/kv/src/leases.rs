@@ -43,6 +43,8 @@ pub(crate) struct Leases {
     schedule: OrderedMap<()>,
     /// The number of leases per owner id and [`Lease::is_key_ttl`]. Leases without an owner are not counted.
     owners: Arc<BTreeMap<(u64, bool), u64>>,
+    /// The number of granted leases per role of their [`Lease::external`] owner.
+    external_roles: Arc<BTreeMap<String, u64>>,
     /// The number of TTL leases.
     key_ttls: usize,
     /// See [`Store::lease_clock_ms`](crate::Store::lease_clock_ms).
@@ -113,6 +115,11 @@ impl Leases {
         self.owners.get(&(owner, false)).copied().unwrap_or(0)
     }
 
+    /// How many leases were granted to external users who had this role.
+    pub(crate) fn granted_to_external(&self, role: &str) -> u64 {
+        self.external_roles.get(role).copied().unwrap_or(0)
+    }
+
     /// How many TTL leases an owner has.
     pub(crate) fn key_ttls_of(&self, owner: u64) -> u64 {
         self.owners.get(&(owner, true)).copied().unwrap_or(0)
@@ -179,6 +186,9 @@ impl Leases {
         if lease.owner != 0 {
             *Arc::make_mut(&mut self.owners).entry((lease.owner, lease.is_key_ttl)).or_default() += 1;
         }
+        for role in lease.external.iter().flat_map(|user| &user.roles) {
+            *Arc::make_mut(&mut self.external_roles).entry(role.clone()).or_default() += 1;
+        }
         self.key_ttls += usize::from(lease.is_key_ttl);
         self.schedule.insert(&schedule_key((lease.key_deadline_ms().unwrap_or(0), id)), ());
         self.totals.add(lease_totals(id, &lease));
@@ -226,6 +236,12 @@ impl Leases {
             *leases.get_mut() -= 1;
             if *leases.get() == 0 {
                 leases.remove();
+            }
+        }
+        for role in lease.external.iter().flat_map(|user| &user.roles) {
+            let roles = Arc::make_mut(&mut self.external_roles);
+            if let Some(leases @ 2..) = roles.remove(role) {
+                roles.insert(role.clone(), leases - 1);
             }
         }
         self.key_ttls -= usize::from(lease.is_key_ttl);

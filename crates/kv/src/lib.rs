@@ -28,9 +28,14 @@ mod text;
 mod tombstones;
 mod watcher;
 
+pub use access::federation::{
+    Binding, ClaimRule, Federation, FederationChange, Issuer, IssuerMetadata, KeySource, MAX_ISSUERS,
+    OidcClient, PublicKey, SignIn,
+};
 pub use access::{
-    Access, AccessChange, KeyPermission, LimitedClient, Login, MAX_ACCESS_BYTES, MAX_RATE_LIMITS,
-    PermissionRules, Privilege, ROOT, RateLimit, Resources, Role, Token, User, owner_id,
+    Access, AccessChange, ExternalUser, KeyPermission, LimitedClient, Login, MAX_ACCESS_BYTES,
+    MAX_RATE_LIMITS, PermissionRules, Privilege, ROOT, RateLimit, Resources, Role, Subject, Token, User,
+    owner_id,
 };
 pub use command::annotation::{Annotation, Check};
 pub use command::effect::{Effect, KeyValue, OpEffect, Outcome, Page, Refusal, TxnEffect, VersionedValue};

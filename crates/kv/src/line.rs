@@ -127,6 +127,8 @@ struct LeaseLine {
     #[serde(default, skip_serializing_if = "is_default")]
     owner: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
+    external: Option<Arc<crate::ExternalUser>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     label: Option<Arc<Label>>,
     #[serde(default, rename = "key_ttl", skip_serializing_if = "is_default")]
     is_key_ttl: bool,
@@ -134,16 +136,55 @@ struct LeaseLine {
 
 impl LeaseLine {
     fn new(id: LeaseId, lease: Lease) -> Self {
-        let Lease { granted, granted_revision, ttl_ms, left_ms, measured_at_ms, owner, label, is_key_ttl } =
-            lease;
-        Self { id, granted, granted_revision, ttl_ms, left_ms, measured_at_ms, owner, label, is_key_ttl }
+        let Lease {
+            granted,
+            granted_revision,
+            ttl_ms,
+            left_ms,
+            measured_at_ms,
+            owner,
+            external,
+            label,
+            is_key_ttl,
+        } = lease;
+        Self {
+            id,
+            granted,
+            granted_revision,
+            ttl_ms,
+            left_ms,
+            measured_at_ms,
+            owner,
+            external,
+            label,
+            is_key_ttl,
+        }
     }
 
     fn into_lease(self) -> Lease {
         let Self {
-            granted, granted_revision, ttl_ms, left_ms, measured_at_ms, owner, label, is_key_ttl, ..
+            granted,
+            granted_revision,
+            ttl_ms,
+            left_ms,
+            measured_at_ms,
+            owner,
+            external,
+            label,
+            is_key_ttl,
+            ..
         } = self;
-        Lease { granted, granted_revision, ttl_ms, left_ms, measured_at_ms, owner, label, is_key_ttl }
+        Lease {
+            granted,
+            granted_revision,
+            ttl_ms,
+            left_ms,
+            measured_at_ms,
+            owner,
+            external,
+            label,
+            is_key_ttl,
+        }
     }
 }
 

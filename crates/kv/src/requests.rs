@@ -21,6 +21,7 @@ use lograft_types::{LogIndex, Revision};
 use reservations::Reservations;
 use twox_hash::XxHash3_64;
 
+use crate::Subject;
 use crate::command::effect::{Effect, KeyValue, Outcome, Refusal};
 use crate::command::json::{Parts, request_id_suffix};
 use crate::command::{Command, RequestId, UserRef};
@@ -44,8 +45,17 @@ const BLOCK_ENTRIES: u64 = 32;
 impl RequestId {
     /// Returns the id under which the request is recorded: prefixed with the user and a NUL, which no user name
     /// contains.
-    pub(crate) fn scoped_id(&self, user: Option<&str>) -> Cow<'_, str> {
-        user.map_or(Cow::Borrowed(&*self.id), |user| Cow::Owned(format!("{user}\0{}", self.id)))
+    ///
+    /// The table keeps a reservation and an expiry mark for each such prefix, for good. External users come and go
+    /// without limit, so those of an issuer share the prefix `ISSUER:`, and the rest of the name is part of the id.
+    pub(crate) fn scoped_id(&self, user: Option<&Subject<'_>>) -> Cow<'_, str> {
+        match user {
+            None => Cow::Borrowed(&*self.id),
+            Some(Subject::Local(name)) => format!("{name}\0{}", self.id).into(),
+            Some(Subject::External(user)) => {
+                format!("{}\0{}", user.name.replacen(':', ":\0", 1), self.id).into()
+            }
+        }
     }
 
     /// Returns the XXH3-64 of the request. The issued revision, the user and the limit of the result are excluded,
@@ -68,7 +78,7 @@ pub struct RequestMark {
 
 impl RequestMark {
     /// Returns the mark for a command of this user; `None` if the command has no request id.
-    pub fn for_command(user: &str, command: &Command) -> Option<Self> {
+    pub fn for_command(user: &Subject<'_>, command: &Command) -> Option<Self> {
         let Command::Idempotent(request_id, _) = command.split_user().1 else { return None };
         let ids = [request_id.scoped_id(Some(user)).into_owned(), request_id.id.clone()];
         Some(Self { ids, issued: request_id.issued })

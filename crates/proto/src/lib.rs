@@ -61,11 +61,11 @@ raw_accessor!(raw_to(to, to_bytes) for RangePermission, Keys);
 
 /// Implements `Debug` with only the listed fields, because another one is secret.
 macro_rules! debug_only {
-    ($message:ident { $($field:ident),+ }) => {
+    ($message:ident { $($field:ident),* }) => {
         impl std::fmt::Debug for v1::$message {
             fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                 let mut shown = formatter.debug_struct(stringify!($message));
-                $(shown.field(stringify!($field), &self.$field);)+
+                $(shown.field(stringify!($field), &self.$field);)*
                 shown.finish_non_exhaustive()
             }
         }
@@ -75,6 +75,9 @@ macro_rules! debug_only {
 debug_only!(LoginRequest { user });
 debug_only!(LoginResponse { header, ttl_s });
 debug_only!(Password { user });
+debug_only!(ChangePasswordRequest {});
+debug_only!(SignInRequest { issuer });
+debug_only!(Issuer { name, url, audiences, required_claims, client_id });
 
 /// The outcome of a failed write, as gRPC metadata and as an HTTP header: `not-applied` or `unknown`.
 pub const OUTCOME: &str = "lograft-outcome";

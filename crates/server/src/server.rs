@@ -20,6 +20,7 @@ mod otlp;
 mod ports;
 pub mod preflight;
 mod prepare;
+mod providers;
 mod repair;
 pub mod systemd;
 mod takeover;

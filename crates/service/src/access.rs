@@ -2,6 +2,7 @@
 
 pub(crate) mod authorizer;
 mod expired_tokens;
+pub(crate) mod federation;
 pub(crate) mod login;
 pub(crate) mod management;
 pub(crate) mod principal;

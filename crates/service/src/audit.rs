@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use futures_util::TryFutureExt;
 use futures_util::future::Either;
-use lograft_kv::{Access, Effect};
+use lograft_kv::{Access, Effect, FederationChange};
 use lograft_node::{ClientResponse, RequestError, ResponseBody, WriteBlocker};
 use lograft_runtime::rate_limited_log::RateLimitedLog;
 use lograft_types::{ConfiguredMember, Reason, Revision};
@@ -114,6 +114,14 @@ impl Audit {
         }
     }
 
+    /// Records a change that the node has made to an issuer by itself. A required audit log cannot reject it, because a
+    /// withdrawn key must stop working.
+    pub(crate) fn issuer_change(&self, change: &FederationChange, revision: Revision) {
+        if let Some(log) = &self.log {
+            log.record(None, &AuditEvent::federation_change(change), Some(revision));
+        }
+    }
+
     /// Counts and audits a denied request, and returns `error`. `event` describes the action that was attempted.
     pub(crate) fn denied(&self, context: &RequestContext, error: Error, event: Option<AuditEvent>) -> Error {
         self.denials.record(|others| tracing::warn!(others, reason = %error.reason, "request denied"));
@@ -138,8 +146,11 @@ impl Audit {
     fn user(&self, context: &RequestContext, auth: Option<&Access>) -> Option<String> {
         let local = self.node.auth();
         match auth.or(local.as_deref()).map(|access| context.principal.user(access)) {
-            Some(Ok(user)) => Some(user.to_owned()),
+            Some(Ok(user)) => Some(user.name().to_owned()),
             Some(Err(Denial::Expired(user, _))) => Some(user),
+            Some(Err(Denial::External(rejection))) if rejection.user().is_some() => {
+                rejection.user().map(str::to_owned)
+            }
             Some(Err(_)) | None => {
                 let certificate_name = context.reservation.remote().certificate_name.as_deref();
                 context.admitted_user.as_deref().or(certificate_name).map(str::to_owned)

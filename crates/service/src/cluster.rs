@@ -32,7 +32,10 @@ use crate::access::authorizer::{Freshness, Permission};
 use crate::access::management;
 use crate::audit::AuditEvent;
 use crate::node_client::Control;
-use crate::{Error, Leftovers, MemoryUsage, Reply, RequestContext, Service, quote, validate};
+use crate::{
+    Error, KubernetesAccount, Leftovers, MemoryUsage, ProviderRequest, ProviderResponse, Reply,
+    RequestContext, Service, quote, validate,
+};
 
 /// The approximate size of one member's entry in a response.
 const MEMBER_BYTES: usize = 400;
@@ -78,6 +81,24 @@ pub trait Environment: Debug + Send + Sync {
         _member: MemberStatus,
     ) -> BoxFuture<'static, Result<Leftovers, String>> {
         Box::pin(async { Ok(Leftovers::default()) })
+    }
+
+    /// Sends a request to an identity provider. Fails if no whole response arrives. The caller needs a timeout.
+    fn call_provider(
+        &self,
+        _request: ProviderRequest,
+    ) -> BoxFuture<'static, Result<ProviderResponse, String>> {
+        Box::pin(async { Err("this node makes no requests".to_owned()) })
+    }
+
+    /// The audience with which the node accepts the tokens of its own Kubernetes; `None` if it does not trust those.
+    fn kubernetes_audience(&self) -> Option<&str> {
+        None
+    }
+
+    /// Returns how the node reaches its own Kubernetes. Fails if it does not run in a pod with a service account.
+    fn kubernetes_account(&self) -> Result<KubernetesAccount, String> {
+        Err("this node does not run in a pod".to_owned())
     }
 
     /// Asks `member` for its reasons to reject forwarded writes; an empty list means that it accepts them. `own`
@@ -193,6 +214,7 @@ impl Service {
             if node.disk_full { blocking(measure).await } else { (None, Vec::new()) };
         let mut warnings = self.0.environment.warnings();
         warnings.extend(self.0.node.auth().and_then(|access| management::expiry_warning(&access)));
+        warnings.extend(self.0.fetches.warnings());
         warnings.extend(node.peer_auth_obstacle.clone());
         warnings.extend(self.handle().metrics().refusals().warnings());
         let is_exposed = |port: &PortStatus| port.audience == "clients" && !port.is_tls;

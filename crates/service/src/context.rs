@@ -87,13 +87,14 @@ impl Service {
     ///
     /// # Errors
     /// Fails with [`Reason::Overloaded`] if no memory can be reserved, with [`Error::leader_required`], or if the node
-    /// [is starting](crate::cluster::readiness).
+    /// [is starting](crate::cluster::readiness) or cannot verify a JWT now.
     pub async fn admit(
         &self,
         connection: &Arc<Connection>,
         head: RequestHead<'_>,
     ) -> Result<RequestContext, Error> {
-        let mut context = self.admit_locally(connection, &head)?;
+        let principal = Principal::new(head.authorization, &connection.remote);
+        let mut context = self.admit_locally(connection, &head, principal)?;
         if head.requires_leader {
             let elected = self.handle().feed().await_leader(|state| *state != LeaderState::Electing);
             if Box::pin(timeout_at(context.deadline, elected)).await != Ok(LeaderState::Known) {
@@ -115,6 +116,17 @@ impl Service {
         if !head.policy.is_public && !connection.remote.is_observer && self.0.node.awaits_auth() {
             return Err(RequestError::Starting(NotReady::Empty).into());
         }
+        if let Principal::UnverifiedJwt(token) = &context.principal
+            && context.is_restricted
+        {
+            match Box::pin(self.verify_jwt(&context, token)).await {
+                Ok(principal) => {
+                    context = self.admit_again(connection, &head, RequestContext { principal, ..context })?;
+                }
+                Err(_) if head.policy.is_public => {}
+                Err(error) => return Err(error),
+            }
+        }
         if context.unauthenticated.is_none() {
             return Ok(context);
         }
@@ -133,8 +145,10 @@ impl Service {
         context: RequestContext,
     ) -> Result<RequestContext, Error> {
         let client_deadline = context.client_deadline;
+        let principal = context.principal.clone();
         drop(context);
-        let mut context = RequestContext { client_deadline, ..self.admit_locally(connection, head)? };
+        let mut context =
+            RequestContext { client_deadline, ..self.admit_locally(connection, head, principal)? };
         context.restart_timeout();
         Ok(context)
     }
@@ -143,11 +157,12 @@ impl Service {
         &self,
         connection: &Arc<Connection>,
         head: &RequestHead<'_>,
+        principal: Principal,
     ) -> Result<RequestContext, Error> {
         let remote = &connection.remote;
         let MethodPolicy { is_public, is_stream, is_probe } = head.policy;
-        let principal = Principal::new(head.authorization, remote);
-        let principal = self.resume_login(&principal).unwrap_or(principal);
+        let principal =
+            self.resume_login(&principal).or_else(|| self.resume_jwt(&principal)).unwrap_or(principal);
         let identity = self.0.authorizer.authenticate(&principal, remote);
         let is_anonymous =
             remote.is_observer || identity.denial.is_some() || is_public && identity.user.is_none();

@@ -329,6 +329,36 @@ impl From<&Refusal> for Error {
                 Reason::AuthStateFull,
                 format!("there are {MAX_RATE_LIMITS} rate limits already: remove one first"),
             ),
+            Refusal::NoIssuer(name) => Self::new(
+                Reason::NotFound,
+                format!("there is no issuer {}: see `lograft issuer list`", quote(name)),
+            ),
+            Refusal::IssuersFull => Self::new(
+                Reason::AuthStateFull,
+                format!("there are {} issuers already: remove one first", lograft_kv::MAX_ISSUERS),
+            ),
+            Refusal::NoBinding(name) => Self::new(
+                Reason::NotFound,
+                format!("there is no binding {}: see `lograft binding list`", quote(name)),
+            ),
+            Refusal::NameCollision(name) => Self::new(
+                Reason::UserExists,
+                format!(
+                    "the local user {} would collide with the users of the issuer before its colon: choose another \
+                     name, or give such users their roles with `lograft binding set`",
+                    quote(name)
+                ),
+            ),
+            Refusal::NotExternal(name) => Self::new(
+                Reason::UserNotFound,
+                format!(
+                    "{} is not the user of an issuer: write ISSUER:IDENTITY, as the history shows it",
+                    quote(name)
+                ),
+            ),
+            Refusal::NotBlocked(name) => {
+                Self::new(Reason::NotFound, format!("{} is not blocked", quote(name)))
+            }
             Refusal::NoRateLimit => {
                 Self::new(Reason::NotFound, "there is no such rate limit: see `lograft limit list`")
             }

@@ -56,6 +56,9 @@ pub use lograft_types::{MAX_QUOTED_BYTES, Reason, quote};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
+pub use access::federation::changes::parse_issuer_keys;
+pub use access::federation::keys::{KubernetesAccount, ProviderRequest, ProviderResponse};
+pub use access::federation::sign_in::{AuthorizationCode, Provider, SIGN_IN_LIFETIME_S};
 pub use access::login::TokenSharing;
 pub use access::management::{AuthOverview, Caller};
 pub use access::root_token::RootToken;
@@ -90,6 +93,7 @@ pub use watch::set::{WatchCommand, WatchEvents, WatchRefusal, WatchUpdate};
 pub use watch::single::{WatchBatch, WatchOptions, WatchStart};
 
 use access::authorizer::Authorizer;
+use access::federation;
 use audit::{Audit, AuditLog};
 
 /// The client-facing operations of one node. Cheap to clone.
@@ -121,6 +125,13 @@ struct Parts {
     checks: schema::Checks,
     logins: access::login::Logins,
     sessions: access::session::Sessions,
+    jwts: Mutex<federation::bearer::RememberedJwts>,
+    fetches: federation::keys::Fetches,
+    /// The slots for the codes of sign-ins that are being exchanged.
+    exchanges: Arc<Pool>,
+    external_watchers: Mutex<federation::watchers::ExternalWatchers>,
+    /// See [`Environment::kubernetes_audience`].
+    kubernetes_audience: Option<Arc<str>>,
     /// Held by the auth change that removes expired tokens.
     token_removal: tokio::sync::Mutex<()>,
     /// Whether campaigns must end because the node is about to stop. Each running campaign holds a receiver.
@@ -205,6 +216,7 @@ impl Service {
             was_ready: AtomicBool::new(false),
             audit,
             files,
+            kubernetes_audience: environment.kubernetes_audience().map(Arc::from),
             environment,
             backups: Arc::new(Semaphore::new(MAX_BACKUPS)),
             undos: Pool::new(data::undo::UNDOS_PER_TENANT),
@@ -212,6 +224,10 @@ impl Service {
             checks,
             logins: access::login::Logins::new(),
             sessions: access::session::Sessions::default(),
+            jwts: Mutex::default(),
+            fetches: federation::keys::Fetches::default(),
+            exchanges: Pool::new(federation::sign_in::EXCHANGES_PER_ADDRESS),
+            external_watchers: Mutex::default(),
             token_removal: tokio::sync::Mutex::default(),
             campaigns_end: tokio::sync::watch::Sender::default(),
             leader_blockers: cluster::LeaderBlockers::default(),

@@ -22,6 +22,9 @@ use crate::{Error, RequestContext};
 /// Work on up to this many bytes runs inline, because handing it to another thread costs more than it saves.
 const LARGE_BYTES: usize = 64 << 10;
 
+/// The cost to state for work that a flood of small requests must not do on the request threads.
+pub(crate) const ALWAYS_OFFLOADED_BYTES: usize = LARGE_BYTES + 1;
+
 /// The CPU cost of scanning one key. Costs are expressed as the number of bytes that take equally long to process.
 pub(crate) const KEY_BYTES: usize = 64;
 

@@ -246,8 +246,8 @@ impl Service {
                 continue;
             }
 
-            let mark =
-                RequestMark::for_command(command.split_user().0.map_or("", |user| user.user()), &command);
+            let user = command.split_user().0.map_or("".into(), |user| user.subject());
+            let mark = RequestMark::for_command(&user, &command);
             let is_known = outdated.is_some() || mark.is_some_and(|mark| view.may_have_applied(&mark));
             let invalid = if is_known { Failure::UnlessApplied } else { Failure::Other };
             let rehearsal = self.validate(context, view, command.clone(), outdated).await;

@@ -115,6 +115,10 @@ pub enum Feature {
     /// A change of a schema takes a revision and is in the history, a write can change several, and they count towards
     /// quotas and the data limit.
     SchemasAsData,
+    /// The state has issuers of JWTs, bindings and sign-ins.
+    Federation,
+    /// A user can change their own password.
+    OwnPassword,
 }
 
 impl Feature {
@@ -140,7 +144,9 @@ impl Feature {
             | Self::RestoreAgesKeys
             | Self::BackupMarker
             | Self::ValueTypes
-            | Self::SchemasAsData => 7,
+            | Self::SchemasAsData
+            | Self::Federation
+            | Self::OwnPassword => 7,
         }
     }
 

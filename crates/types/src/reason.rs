@@ -45,7 +45,7 @@ reasons! {
     RequestTimeout = "REQUEST_TIMEOUT",
     /// The port requires TLS.
     TlsRequired = "TLS_REQUIRED",
-    /// No such HTTP path, rate limit, schema, or service in a health check.
+    /// No such HTTP path, rate limit, schema, issuer, binding, block, or service in a health check.
     NotFound = "NOT_FOUND",
     /// The port or HTTP path does not support the method.
     UnknownMethod = "UNKNOWN_METHOD",
@@ -144,6 +144,8 @@ reasons! {
     LeaderChanged = "LEADER_CHANGED",
     /// The node is behind the leader, or cannot confirm that it is up to date.
     NodeLagging = "NODE_LAGGING",
+    /// The node cannot verify a JWT or a sign-in now, because it lacks the issuer's present keys or cannot reach it.
+    IssuerUnavailable = "ISSUER_UNAVAILABLE",
     /// The write was submitted, but its result did not arrive.
     OutcomeUnknown = "OUTCOME_UNKNOWN",
     /// The node is still waiting for the other initial members.

@@ -95,7 +95,7 @@ spec:
 {{- define "lograft.nodeDefaults" -}}
 terminationGracePeriodSeconds: 60
 enableServiceLinks: false
-automountServiceAccountToken: false
+automountServiceAccountToken: {{ not (empty .Values.auth.kubernetesAudience) }}
 affinity:
   podAntiAffinity:
     preferredDuringSchedulingIgnoredDuringExecution:
@@ -173,6 +173,9 @@ env:
   {{- end }}
   {{- if .Values.auth.secretName }}
   - {name: LOGRAFT_ROOT_TOKEN_FILE, value: /secrets/auth/token}
+  {{- end }}
+  {{- with .Values.auth.kubernetesAudience }}
+  - {name: LOGRAFT_KUBERNETES_AUDIENCE, value: {{ quote . }}}
   {{- end }}
   {{- if .Values.backup.url }}
   - {name: LOGRAFT_BACKUP_URL, value: {{ quote .Values.backup.url }}}

@@ -30,7 +30,9 @@ use crate::cli::operate::backup_key::BackupKeyArgs;
 use crate::cli::operate::cert::{CERT_NOTES, CertCommand};
 use crate::cli::operate::chart::ChartCommand;
 use crate::cli::operate::continuous_backup::BackupsArgs;
+use crate::cli::operate::federation::{BindingCommand, FEDERATION_NOTES, IssuerCommand};
 use crate::cli::operate::limit::{LIMIT_NOTES, LimitCommand};
+use crate::cli::operate::login::LOGIN_NOTES;
 use crate::cli::operate::member::{MEMBER_NOTES, MemberCommand};
 use crate::cli::operate::upgrade::UpgradeArgs;
 use crate::cli::read_write::del::DelArgs;
@@ -275,6 +277,17 @@ pub enum AccessCommand {
     /// Create, list or revoke authentication tokens
     #[command(subcommand, after_help = AUTH_NOTES)]
     Token(TokenCommand),
+    /// Trust the JWTs of an identity provider, such as Kubernetes, a CI system or your company's sign-in
+    #[command(subcommand, after_help = FEDERATION_NOTES)]
+    Issuer(IssuerCommand),
+    /// Give roles to the tokens of an issuer by their claims
+    #[command(subcommand, after_help = FEDERATION_NOTES)]
+    Binding(BindingCommand),
+    /// Sign in through your company's identity provider, and save the login for later commands
+    #[command(after_help = LOGIN_NOTES)]
+    Login(ClientArgs),
+    /// End the saved login
+    Logout(ClientArgs),
     /// Limit the requests and written bytes per second of a user or a client address
     #[command(subcommand, after_help = LIMIT_NOTES)]
     Limit(LimitCommand),

@@ -13,7 +13,7 @@ use crate::cli::args::{ClientArgs, Format, check_symlinks};
 use crate::cli::exit::{Failure, print_stderr};
 use crate::cli::render;
 use crate::cli::subcommands::{INTERRUPTED_WRITE, raw_client, run};
-use crate::cli::terminal::output;
+use crate::cli::terminal::{output, password};
 use lograft_client::v1;
 use lograft_client::v1::change_auth_request::Change;
 use lograft_config::parse_duration;
@@ -25,6 +25,7 @@ pub const AUTH_NOTES: &str = "\
 Examples:
   lograft user set admin root                              create a user with the built-in role for full access
   lograft user passwd admin                                set a password, for use with --username admin
+  lograft user passwd --username ann                       change your own password
   lograft token new admin admin.token                      write a token for admin to a new file
   lograft auth enable --token-file admin.token             enable authentication
   lograft role set saver --backup                          create a role that can only take backups
@@ -211,10 +212,10 @@ fn size_or_none(text: &str) -> Result<u64, String> {
 
 #[derive(Debug, Args)]
 pub struct NameArgs {
-    /// Name of the role or user
-    name: String,
+    /// Its name
+    pub(super) name: String,
     #[command(flatten)]
-    client: ClientArgs,
+    pub(super) client: ClientArgs,
 }
 
 #[derive(Debug, Subcommand)]
@@ -230,12 +231,18 @@ pub enum UserCommand {
     },
     /// Set a user's password, from a prompt or the first line of stdin; this ends the user's logins
     Passwd {
+        /// User name [default: yourself, given your old password in LOGRAFT_PASSWORD or at a prompt]
+        name: Option<String>,
         /// Remove the password instead
-        #[arg(long)]
+        #[arg(long, requires = "name")]
         remove: bool,
         #[command(flatten)]
-        user: NameArgs,
+        client: ClientArgs,
     },
+    /// Refuse all tokens and logins of an issuer's user, ISSUER:IDENTITY
+    Block(NameArgs),
+    /// Lift a block
+    Unblock(NameArgs),
     /// List users, their roles and their quota usage
     #[command(visible_alias = "ls")]
     List(ClientArgs),
@@ -260,9 +267,9 @@ pub enum TokenCommand {
     },
     /// Print a random token without contacting a cluster, for `serve --root-token-file`
     Generate,
-    /// List tokens by ID, without their secrets
+    /// List tokens and sign-ins by ID, without their secrets
     List(ClientArgs),
-    /// Revoke a token
+    /// Revoke a token, or end a sign-in
     #[command(visible_aliases = ["remove", "rm"])]
     Revoke {
         /// Token ID, as printed by `token list`
@@ -350,13 +357,23 @@ pub fn user(subcommand: &UserCommand) -> Result<(), Failure> {
             let user = v1::User { name: name.clone(), roles: roles.clone(), tokens: Vec::new() };
             change(client, Change::SetUser(user))
         }
-        UserCommand::Passwd { remove, user } => {
+        UserCommand::Passwd { name: Some(name), remove, client } => {
             // Ask for the caller's own password first.
-            raw_client(&user.client)?;
-            let password =
-                if *remove { String::new() } else { crate::cli::terminal::password::new_password()? };
-            change(&user.client, Change::SetPassword(v1::Password { user: user.name.clone(), password }))
+            raw_client(client)?;
+            let password = if *remove { String::new() } else { password::new_password()? };
+            change(client, Change::SetPassword(v1::Password { user: name.clone(), password }))
         }
+        UserCommand::Passwd { name: None, client: args, .. } => {
+            let client = raw_client(args)?;
+            let request = v1::ChangePasswordRequest {
+                old_password: password::password()?,
+                new_password: password::new_password()?,
+            };
+            let changed = run(async { Ok(client.change_password(request).await?) }, INTERRUPTED_WRITE)?;
+            output::print(&render::auth::changed(args.write_out, changed))
+        }
+        UserCommand::Block(args) => change(&args.client, Change::BlockUser(args.name.clone())),
+        UserCommand::Unblock(args) => change(&args.client, Change::UnblockUser(args.name.clone())),
         UserCommand::List(args) => print_state(args, render::auth::user_table),
         UserCommand::Remove(args) => change(&args.client, Change::RemoveUser(args.name.clone())),
     }
@@ -441,7 +458,10 @@ pub fn who_am_i(args: &ClientArgs) -> Result<(), Failure> {
 }
 
 /// Prints the auth state: all of it as JSON, or else the part that `text` renders.
-fn print_state(args: &ClientArgs, text: fn(&v1::ShowAuthResponse) -> String) -> Result<(), Failure> {
+pub(super) fn print_state(
+    args: &ClientArgs,
+    text: fn(&v1::ShowAuthResponse) -> String,
+) -> Result<(), Failure> {
     let auth = show(args)?;
     output::print(&if args.write_out == Format::Json { render::line(&auth) } else { text(&auth) })
 }

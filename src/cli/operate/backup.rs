@@ -150,6 +150,7 @@ pub(crate) fn backup(args: &BackupArgs) -> Result<(), Failure> {
         }
     }
     if etcd_format {
+        print_stderr("note: etcd has no tokens, issuers or bindings, so this format leaves them out");
         print_stderr(
             "note: give `etcdutl snapshot restore` an --initial-cluster-token that this cluster has never had: \
              the Raft term starts over, and clients such as Patroni refuse a known cluster id with a lower term",

@@ -1,4 +1,4 @@
-//! Renders roles, users and tokens.
+//! Renders roles, users, tokens, issuers and bindings.
 
 use super::{cell, line, table};
 use crate::cli::args::Format;
@@ -70,12 +70,44 @@ fn token_table(auth: &v1::ShowAuthResponse) -> String {
 pub(in super::super) fn shown(auth: &v1::ShowAuthResponse) -> String {
     let state = if auth.enabled { "authentication is enabled" } else { "authentication is disabled" };
     let rules = name(&auth.rules);
-    format!(
-        "{state}\npermission rules: {rules}\n{}{}{}",
-        role_table(auth),
-        user_table(auth),
-        token_table(auth)
-    )
+    let mut tables = [role_table(auth), user_table(auth), token_table(auth)].concat();
+    if !auth.issuers.is_empty() {
+        tables += &(issuer_table(auth) + &binding_table(auth));
+    }
+    format!("{state}\npermission rules: {rules}\n{tables}")
+}
+
+/// Renders the issuer list.
+pub(in super::super) fn issuer_table(auth: &v1::ShowAuthResponse) -> String {
+    let rows = auth.issuers.iter().map(|issuer| {
+        let audiences = match &*issuer.key_source {
+            "kubernetes" => "--kubernetes-audience".to_owned(),
+            _ => name(&issuer.audiences.join(", ")),
+        };
+        let keys = format!("{} ({})", issuer.key_ids.len(), name(&issuer.key_source));
+        [
+            name(&issuer.name),
+            name(&issuer.url),
+            audiences,
+            claims(&issuer.required_claims),
+            name(&issuer.client_id),
+            keys,
+        ]
+    });
+    table(&["ISSUER", "URL", "AUDIENCES", "REQUIRED CLAIMS", "CLIENT ID", "KEYS"], rows)
+}
+
+/// Renders the binding list.
+pub(in super::super) fn binding_table(auth: &v1::ShowAuthResponse) -> String {
+    let rows = auth.bindings.iter().map(|binding| {
+        [name(&binding.name), name(&binding.issuer), claims(&binding.claims), name(&binding.roles.join(", "))]
+    });
+    table(&["BINDING", "ISSUER", "CLAIMS", "ROLES"], rows)
+}
+
+fn claims(claims: &[v1::Claim]) -> String {
+    let each: Vec<_> = claims.iter().map(|claim| format!("{}={}", claim.name, claim.value)).collect();
+    name(&each.join(", "))
 }
 
 /// Renders the permission rules.
@@ -92,7 +124,11 @@ pub(in super::super) fn user_table(auth: &v1::ShowAuthResponse) -> String {
         let password = if auth.users_with_password.contains(&user.name) { "yes" } else { "no" };
         [name(&user.name), name(&user.roles.join(", ")), password.to_owned(), name(&quotas.join("; "))]
     });
-    table(&["USER", "ROLES", "PASSWORD", "QUOTA USAGE"], rows)
+    let blocked = auth
+        .blocked_users
+        .iter()
+        .map(|user| [name(user), "(blocked)".to_owned(), String::new(), String::new()]);
+    table(&["USER", "ROLES", "PASSWORD", "QUOTA USAGE"], rows.chain(blocked))
 }
 
 /// Renders the role list.

@@ -343,6 +343,8 @@ impl Model {
             | AccessChange::SetRateLimit(_)
             | AccessChange::RemoveRateLimit(_)
             | AccessChange::SetRules(_)
+            | AccessChange::ChangePassword { .. }
+            | AccessChange::Federation(_)
             | AccessChange::Logout { .. }
             | AccessChange::Login { .. } => {
                 panic!("simulated clients never send this auth change: {change:?}")

@@ -16,6 +16,18 @@ pub(super) async fn login(call: Call, _: Parts, _: Query, body: Bytes) -> Handle
     Ok(respond::json(StatusCode::OK, &call.login_with(login, TokenSharing::Exclusive).await?))
 }
 
+pub(super) async fn sign_in(call: Call, _: Parts, _: Query, body: Bytes) -> HandlerResult {
+    let example = r#"{"issuer":"corp","code":"…","code_verifier":"…","redirect_uri":"https://…/ui/"}"#;
+    let code = body::document(&call, body, "a sign-in", example).await?;
+    Ok(respond::json(StatusCode::OK, &call.sign_in(code).await?))
+}
+
+pub(super) async fn change_password(call: Call, _: Parts, _: Query, body: Bytes) -> HandlerResult {
+    let example = r#"{"old_password":"secret","new_password":"another"}"#;
+    let change = body::document(&call, body, "a change of a password", example).await?;
+    Ok(respond::json(StatusCode::OK, &call.change_password(change).await?))
+}
+
 pub(super) async fn change_auth(call: Call, _: Parts, _: Query, body: Bytes) -> HandlerResult {
     let example = r#"{"set_user":{"name":"ann","roles":["app"]}}"#;
     let change = body::document(&call, body, "a valid auth change", example).await?;

@@ -277,6 +277,16 @@ pub(super) const LOGIN: Operation =
 pub(super) const LOGOUT: Operation =
     json("logout", "End the caller's login", "LogoutResponse").metered(Metering::Release);
 
+pub(super) const CHANGE_PASSWORD: Operation =
+    json("changePassword", "Change the caller's password", "ChangeAuthResponse")
+        .request("ChangePasswordRequest", &[]);
+
+pub(super) const PROVIDERS: Operation =
+    json("listProviders", "List the issuers through which people can sign in", "ProvidersResponse");
+
+pub(super) const SIGN_IN: Operation =
+    json("signIn", "Exchange a provider's code for a token", "LoginResponse").request("SignInRequest", &[]);
+
 pub(super) const SHOW_AUTH: Operation =
     json("getAuth", "List roles, users and token hashes", "ShowAuthResponse")
         .metered(Metering::ExemptForOperators);

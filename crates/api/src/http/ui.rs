@@ -29,7 +29,7 @@ static FILES: &[(&str, &str)] = files! {
     "app.js" "api.js" "dom.js" "format.js" "session.js" "widgets.js" "overview.js"
     "chart.js" "keys.js" "tree.js" "tree-model.js" "key.js" "folder.js" "editor.js" "json.js" "diff.js"
     "transfer.js" "plan.js" "history.js" "undo.js" "locks.js" "cluster.js"
-    "highlight.js" "kubernetes.js" "copy.js" "access.js" "traffic.js" "secrets.js" "rollouts.js"
+    "highlight.js" "kubernetes.js" "copy.js" "access.js" "traffic.js" "secrets.js" "rollouts.js" "sign-in.js"
     "settings.js" "settings-model.js" "settings-control.js" "settings-row.js" "settings-review.js"
 };
 

@@ -4,24 +4,32 @@ use std::collections::BTreeSet;
 
 use lograft_admission::tenants::network;
 use lograft_kv::{
-    AccessChange, KeyPermission, KeyRange, LimitedClient, PermissionRules, RateLimit, Resources, Role, Token,
-    User,
+    AccessChange, FederationChange, KeyPermission, KeyRange, LimitedClient, PermissionRules, RateLimit,
+    Resources, Role, Token, User,
 };
 use lograft_os::clock::unix_time_ms;
 use lograft_proto::v1;
 use lograft_proto::v1::change_auth_request::Change;
 use lograft_service::{AuthOverview, Caller, Error, TokenSharing, quote};
 
-use super::{either, header, text_or_bytes};
+use super::{either, federation, header, text_or_bytes};
 use crate::call::Call;
 
 impl Call {
     pub(crate) async fn show_auth(self, _: v1::ShowAuthRequest) -> Result<v1::ShowAuthResponse, Error> {
         let reply = self.service().show_auth(&self.context).await?;
         let AuthOverview { access, usage } = reply.value;
-        // The built-in role is listed once a user has it.
-        let names: BTreeSet<_> =
-            access.roles.keys().chain(access.users.values().flat_map(|user| &user.roles)).collect();
+        // The built-in role is listed once a user or a binding has it.
+        let mut names: BTreeSet<_> = access.roles.keys().collect();
+        names.extend(access.users.values().flat_map(|user| &user.roles));
+        names.extend(access.federation.bindings.values().flat_map(|binding| &binding.roles));
+        let sign_ins = access.sign_ins.iter().map(|(sha256, sign_in)| v1::Token {
+            user: sign_in.user.clone(),
+            sha256: sha256.clone(),
+            created_s: sign_in.created_s,
+            expires_s: sign_in.expires_s,
+            ..Default::default()
+        });
         let roles = names
             .into_iter()
             .filter_map(|name| Some(role(name, access.role(name)?, usage.get(name).copied())));
@@ -32,7 +40,15 @@ impl Call {
             rate_limits: access.rate_limits.iter().map(rate_limit).collect(),
             roles: roles.collect(),
             users: access.users.iter().map(|(name, stored)| user(name, stored)).collect(),
-            tokens: access.users.iter().flat_map(|(name, stored)| tokens(name, stored)).collect(),
+            tokens: access
+                .users
+                .iter()
+                .flat_map(|(name, stored)| tokens(name, stored))
+                .chain(sign_ins)
+                .collect(),
+            issuers: access.federation.issuers.iter().map(federation::issuer).collect(),
+            bindings: access.federation.bindings.iter().map(federation::binding).collect(),
+            blocked_users: access.federation.blocked.iter().cloned().collect(),
             users_with_password: access
                 .users
                 .iter()
@@ -61,6 +77,15 @@ impl Call {
 
     pub(crate) async fn logout(self, _: v1::LogoutRequest) -> Result<v1::LogoutResponse, Error> {
         Ok(v1::LogoutResponse { header: header(self.service().logout(&self.context).await?) })
+    }
+
+    pub(crate) async fn change_password(
+        self,
+        request: v1::ChangePasswordRequest,
+    ) -> Result<v1::ChangeAuthResponse, Error> {
+        let changed =
+            self.service().change_password(&self.context, request.old_password, request.new_password);
+        Ok(v1::ChangeAuthResponse { header: header(changed.await?) })
     }
 
     pub(crate) async fn who_am_i(self, _: v1::WhoAmIRequest) -> Result<v1::WhoAmIResponse, Error> {
@@ -143,6 +168,14 @@ async fn access_change(call: &Call, request: v1::ChangeAuthRequest) -> Result<Ac
                 || Error::invalid(format!("unknown permission rules {}: use lograft or etcd", quote(&name)));
             AccessChange::SetRules(PermissionRules::from_name(&name).ok_or_else(unknown)?)
         }
+        Some(Change::SetIssuer(issuer)) => AccessChange::Federation(federation::set_issuer(issuer)?),
+        Some(Change::RemoveIssuer(name)) => AccessChange::Federation(FederationChange::RemoveIssuer { name }),
+        Some(Change::SetBinding(binding)) => AccessChange::Federation(federation::set_binding(binding)),
+        Some(Change::RemoveBinding(name)) => {
+            AccessChange::Federation(FederationChange::RemoveBinding { name })
+        }
+        Some(Change::BlockUser(user)) => AccessChange::Federation(FederationChange::Block { user }),
+        Some(Change::UnblockUser(user)) => AccessChange::Federation(FederationChange::Unblock { user }),
         None => return Err(Error::invalid("the auth change is missing, or unknown to this server version")),
     })
 }

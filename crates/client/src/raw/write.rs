@@ -172,6 +172,7 @@ macro_rules! writes_once {
 }
 
 writes_once!(ChangeAuthRequest, MemberChangeRequest, GrantRequest, RevokeRequest);
+writes_once!(ChangePasswordRequest, LogoutRequest);
 writes_once!(SetHistoryLimitRequest, CompactRequest, FinalizeUpgradeRequest);
 
 /// Decodes the response to a write. If decoding fails, the write's outcome is unknown.

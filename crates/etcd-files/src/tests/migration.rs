@@ -130,7 +130,7 @@ fn exactly_the_operators_become_root_in_etcd() {
     }
     let (again, _) = imported(&exported(&store)).unwrap();
     assert_eq!(again.access().users_of("root").collect::<Vec<_>>(), ["bob", "root"]);
-    assert_eq!(again.access().roles_of("ann").collect::<Vec<_>>(), [&limited]);
+    assert_eq!(again.access().roles_of(&"ann".into()).collect::<Vec<_>>(), [&limited]);
 }
 
 #[test]

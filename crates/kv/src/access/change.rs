@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use lograft_types::level::{self, Feature};
 use serde::{Deserialize, Serialize};
 
+use super::federation::FederationChange;
 use super::{
     Access, KeyPermission, LimitedClient, Login, PermissionRules, ROOT, RateLimit, Role, Token, User,
 };
@@ -31,7 +32,7 @@ pub enum AccessChange {
         /// The role's permissions and quota.
         role: Role,
     },
-    /// Removes a role, also from its users.
+    /// Removes a role, also from its users and bindings.
     RemoveRole {
         /// The role's name.
         name: String,
@@ -137,7 +138,7 @@ pub enum AccessChange {
     /// Sets [`Access::rules`].
     #[serde(rename = "etcd_rules")]
     SetRules(PermissionRules),
-    /// Adds a client's rate limit, or replaces it. A user must exist.
+    /// Adds a client's rate limit, or replaces it. A local user must exist.
     SetRateLimit(RateLimit),
     /// Removes a client's rate limit.
     RemoveRateLimit(LimitedClient),
@@ -149,6 +150,18 @@ pub enum AccessChange {
         /// The creation time in Unix seconds.
         created_s: u64,
     },
+    /// Replaces a user's password like [`Self::SetPassword`], if it is still the one that they have proved to know. A
+    /// user may propose this for themselves.
+    ChangePassword {
+        /// The user's name.
+        user: String,
+        /// The [`User::password_id`] of the old password.
+        replaces: u64,
+        /// See [`User::password`].
+        password: String,
+    },
+    /// Changes the issuers, the bindings, or the sign-ins.
+    Federation(FederationChange),
 }
 
 impl Access {
@@ -168,6 +181,7 @@ impl Access {
             AccessChange::Disable => {
                 self.enabled = false;
                 self.logins.clear();
+                self.sign_ins.clear();
                 if has_logouts && self.users.values().any(|user| user.password.is_some()) {
                     self.base_epoch += 1;
                 }
@@ -180,8 +194,10 @@ impl Access {
                 self.users.values_mut().for_each(|user| {
                     user.roles.remove(name);
                 });
+                self.unbind_role(name);
             }
             AccessChange::SetUser { name, roles } => {
+                self.check_local_name(name)?;
                 if let Some(missing) = roles.iter().find(|role| self.role(role).is_none()) {
                     return Err(Refusal::NoRole(missing.clone()));
                 }
@@ -209,6 +225,7 @@ impl Access {
                 tokens.remove(sha256).ok_or(Refusal::NoToken)?;
             }
             AccessChange::AddUser { name, password } => {
+                self.check_local_name(name)?;
                 if self
                     .users
                     .insert(name.clone(), User { password: password.clone(), ..User::default() })
@@ -218,12 +235,15 @@ impl Access {
                 }
             }
             AccessChange::SetPassword { user, password } => {
-                if has_logouts && self.user_mut(user)?.password.is_some() {
-                    *self.logouts.entry(user.clone()).or_default() += 1;
-                }
-                self.user_mut(user)?.password.clone_from(password);
-                self.logins.retain(|_, login| login.user != *user);
+                self.set_password(user, password.clone(), has_logouts)?
             }
+            AccessChange::ChangePassword { user, replaces, password } => {
+                if self.user_mut(user)?.password_id() != Some(*replaces) {
+                    return Err(Refusal::Forbidden);
+                }
+                self.set_password(user, Some(password.clone()), has_logouts)?;
+            }
+            AccessChange::Federation(change) => self.change_federation(change)?,
             AccessChange::GrantRole { user, role } => {
                 self.user_mut(user)?.roles.insert(role.clone());
                 self.role(role).ok_or_else(|| Refusal::NoRole(role.clone()))?;
@@ -274,6 +294,20 @@ impl Access {
             return Err(Refusal::NoOperator);
         }
         Ok(self)
+    }
+
+    fn set_password(
+        &mut self,
+        user: &str,
+        password: Option<String>,
+        has_logouts: bool,
+    ) -> Result<(), Refusal> {
+        let replaced = std::mem::replace(&mut self.user_mut(user)?.password, password);
+        if has_logouts && replaced.is_some() {
+            *self.logouts.entry(user.to_owned()).or_default() += 1;
+        }
+        self.logins.retain(|_, login| login.user != user);
+        Ok(())
     }
 
     fn add_root_token(&mut self, sha256: &str, created_s: u64) {

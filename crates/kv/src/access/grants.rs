@@ -3,11 +3,11 @@
 //! It is computed at the user's first check after a change of the roles or users, so the change itself costs nothing
 //! more. Nodes may cache different forms, but all of them give the same answers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, Mutex};
 
-use super::{Access, Role, ranges};
+use super::{Access, Role, Subject, ranges};
 use crate::command::selection::{KeyRange, containing, joined};
 
 /// Up to this many roles of a user are searched one by one, so that all users of a role share its ranges.
@@ -16,6 +16,9 @@ const MAX_SEPARATE_ROLES: usize = 4;
 /// How many permissions are copied to merge the roles of users who have more: at most 16 MiB. Further users search
 /// each of their roles, because memory would otherwise grow with users times permissions.
 const MAX_MERGED_PERMISSIONS: usize = 1 << 17;
+
+/// How many combinations of roles are cached for external users.
+const MAX_COMBINATIONS: usize = 4096;
 
 /// A set of keys: the union of some lists of sorted, non-adjacent ranges. No list is empty.
 #[derive(Default)]
@@ -104,24 +107,47 @@ impl fmt::Debug for GrantCache {
 #[derive(Default)]
 struct Computed {
     users: BTreeMap<String, Arc<Grants>>,
+    /// Those of external users, by their roles. One name can come with different roles.
+    combinations: BTreeMap<BTreeSet<String>, Arc<Grants>>,
     /// The readable and the writable keys of single roles.
     roles: BTreeMap<String, (KeySet, KeySet)>,
     merged_permissions: usize,
 }
 
 impl Computed {
-    fn grants(&mut self, access: &Access, user: &str) -> Arc<Grants> {
-        if let Some(grants) = self.users.get(user) {
-            return Arc::clone(grants);
+    fn grants(&mut self, access: &Access, user: &Subject<'_>) -> Arc<Grants> {
+        match user {
+            Subject::Local(name) => {
+                if let Some(grants) = self.users.get(&**name) {
+                    return Arc::clone(grants);
+                }
+                let Some(found) = access.users.get(&**name) else { return Arc::default() };
+                let grants = self.unite(access, &found.roles);
+                self.users.insert(name.to_string(), Arc::clone(&grants));
+                grants
+            }
+            Subject::External(user) => {
+                if let Some(grants) = self.combinations.get(&user.roles) {
+                    return Arc::clone(grants);
+                }
+                if self.combinations.len() >= MAX_COMBINATIONS {
+                    self.combinations.clear();
+                }
+                let grants = self.unite(access, &user.roles);
+                self.combinations.insert(user.roles.clone(), Arc::clone(&grants));
+                grants
+            }
         }
-        let Some(found) = access.users.get(user) else { return Arc::default() };
-        let roles: Vec<&Role> = access.roles_of(user).collect();
+    }
+
+    fn unite(&mut self, access: &Access, names: &BTreeSet<String>) -> Arc<Grants> {
+        let roles: Vec<&Role> = names.iter().filter_map(|name| access.role(name)).collect();
         let permissions: usize = roles.iter().map(|role| role.keys.len()).sum();
         let is_merged = roles.len() > MAX_SEPARATE_ROLES
             && self.merged_permissions + permissions <= MAX_MERGED_PERMISSIONS;
 
         let mut grants = Grants::default();
-        for name in &found.roles {
+        for name in names {
             let Some(role) = access.role(name) else { continue };
             grants.operator |= role.operator;
             grants.observer |= role.observer;
@@ -141,10 +167,7 @@ impl Computed {
             self.merged_permissions += permissions;
             (grants.readable, grants.writable) = key_sets(&roles);
         }
-
-        let grants = Arc::new(grants);
-        self.users.insert(user.to_owned(), Arc::clone(&grants));
-        grants
+        Arc::new(grants)
     }
 }
 
@@ -158,7 +181,7 @@ fn key_sets(roles: &[&Role]) -> (KeySet, KeySet) {
 
 impl Access {
     /// Returns what the user's roles allow; nothing if there is no such user.
-    pub(crate) fn grants(&self, user: &str) -> Arc<Grants> {
+    pub(crate) fn grants(&self, user: &Subject<'_>) -> Arc<Grants> {
         match &self.cache.0 {
             Some(computed) => computed.lock().expect("computing grants should not panic").grants(self, user),
             None => Computed::default().grants(self, user),
@@ -198,7 +221,7 @@ mod tests {
             for (is_read, privilege) in [(true, Privilege::Read(asked.clone())), (false, Privilege::Write(asked.clone()))] {
                 let allows = |key: u8| roles.iter().flatten().any(|(range, read)| *read == is_read && range.contains(&[key]));
                 let expected = (0..9_u8).filter(|key| asked.contains(&[*key])).all(allows);
-                prop_assert_eq!(access.has("u", &privilege), expected);
+                prop_assert_eq!(access.has(&"u".into(), &privilege), expected);
             }
         }
     }

@@ -47,6 +47,7 @@ impl Access {
     pub(super) fn set_rate_limit(&mut self, limit: &RateLimit) -> Result<(), Refusal> {
         if let LimitedClient::User(name) = &limit.client
             && !self.users.contains_key(name)
+            && !self.federation.has_name(name)
         {
             return Err(Refusal::NoUser(name.clone()));
         }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use lograft_types::level::Feature;
 
+use super::federation::{Federation, IssuerMetadata};
 use super::{Access, AccessChange, MAX_ACCESS_BYTES, PermissionRules, stored_tokens};
 use crate::line::{Line, Totals};
 
@@ -23,9 +24,10 @@ impl Access {
             | AccessChange::Logout { .. }
             | AccessChange::Disable
             | AccessChange::SetRules(_) => u64::MAX,
+            AccessChange::Federation(change) if change.is_bounded() => u64::MAX,
             AccessChange::AddRootToken { .. } if may_exceed_limit => u64::MAX,
             AccessChange::AddToken { user, .. }
-                if may_exceed_limit && !self.enabled && self.is_operator(user) =>
+                if may_exceed_limit && !self.enabled && self.is_operator(&user.as_str().into()) =>
             {
                 MAX_RECOVERY_BYTES
             }
@@ -33,11 +35,21 @@ impl Access {
         }
     }
 
-    /// The size without the logins, their epochs and the rate limits, which have their own bounds.
+    /// The size without the logins, their epochs, the rate limits and the keys of issuers, which have their own bounds.
     pub(super) fn limited_bytes(&self) -> u64 {
-        let logins = BTreeMap::new();
-        let logouts = BTreeMap::new();
-        let limited = Self { logins, logouts, base_epoch: 0, rate_limits: Vec::new(), ..self.clone() };
+        let mut federation = Federation { version: 0, ..Federation::clone(&self.federation) };
+        for issuer in federation.issuers.values_mut() {
+            issuer.metadata = IssuerMetadata::default();
+        }
+        let limited = Self {
+            logins: BTreeMap::new(),
+            logouts: BTreeMap::new(),
+            base_epoch: 0,
+            rate_limits: Vec::new(),
+            federation: Arc::new(federation),
+            sign_ins: BTreeMap::new(),
+            ..self.clone()
+        };
         Totals::of(&Line::Access(Arc::new(limited))).size_bytes
     }
 
@@ -59,8 +71,9 @@ impl Access {
         let mut expired = Vec::new();
         for (name, user) in &self.users {
             let last = user.tokens.iter().max_by_key(|(_, token)| token.end_s());
-            let kept =
-                last.filter(|_| self.roles_of(name).any(|role| role.operator)).map(|(sha256, _)| sha256);
+            let kept = last
+                .filter(|_| self.roles_of(&name.as_str().into()).any(|role| role.operator))
+                .map(|(sha256, _)| sha256);
             for (sha256, token) in &user.tokens {
                 if token.end_s() <= now_s && ![kept, added].contains(&Some(sha256)) {
                     expired.push((name, sha256, *token));

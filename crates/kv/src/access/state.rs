@@ -50,7 +50,10 @@ impl AuthState {
     /// Fails if the change is invalid, or grows the state beyond [its limit](Access::max_bytes_for). An imported state
     /// may be larger.
     pub(crate) fn changed(&self, change: &AccessChange, feature_level: u32) -> Result<Self, Refusal> {
-        let keeps_grants = matches!(change, AccessChange::Login { .. } | AccessChange::Logout { .. });
+        let keeps_grants = matches!(
+            change,
+            AccessChange::Login { .. } | AccessChange::Logout { .. } | AccessChange::Federation(_)
+        );
         let cache = if keeps_grants { self.access.cache.shared() } else { GrantCache::enabled() };
         let changed = Self::with_cache(Access::clone(&self.access).with_at(change, feature_level)?, cache);
         let max_bytes = self.access.max_bytes_for(change, feature_level);
@@ -72,17 +75,21 @@ impl AuthState {
 /// The precomputed data needed to check a command against a role's quota.
 #[derive(Debug)]
 pub(crate) struct Quota {
+    pub(crate) role: String,
     pub(crate) limit: Resources,
     /// The keys that the role may write, as sorted, non-adjacent ranges.
     pub(crate) writable: Vec<KeyRange>,
-    /// The lease owner ids of the role's users.
+    /// The lease owner ids of the role's local users.
     pub(crate) owners: Vec<u64>,
 }
 
 fn quotas(access: &Access) -> BTreeMap<String, Quota> {
     let limited = access.roles.iter().filter(|(_, role)| !role.quota.is_zero());
     let quota = |(name, role): (&String, &Role)| {
-        (name.clone(), Quota { limit: role.quota, writable: role.writable(), owners: Vec::new() })
+        (
+            name.clone(),
+            Quota { role: name.clone(), limit: role.quota, writable: role.writable(), owners: Vec::new() },
+        )
     };
     let mut quotas: BTreeMap<_, _> = limited.map(quota).collect();
     if !quotas.is_empty() {

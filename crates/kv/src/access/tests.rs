@@ -167,8 +167,8 @@ fn attaching_a_key_cannot_block_keep_alives_of_an_unowned_lease() {
     bench.run(&attach("locks/1"));
     bench.change(AccessChange::Enable);
     assert_eq!(bench.run_as("app", attach("a/1")), forbidden());
-    assert!(!bench.store.may_keep_alive("app", lease));
-    assert!(bench.store.may_keep_alive("root", lease));
+    assert!(!bench.store.may_keep_alive(&"app".into(), lease));
+    assert!(bench.store.may_keep_alive(&"root".into(), lease));
 }
 
 #[test]
@@ -397,11 +397,11 @@ fn another_users_lease_is_invisible() {
         let expected = text(&bench.run_as("writer", command(missing)));
         assert_eq!(found, expected.replace(&text_of(missing), &text_of(lease)), "{what}");
     }
-    let read = |user, lease| {
+    let read = |user: &str, lease| {
         let txn = Txn { if_lease: Some(lease), ..Txn::default() };
-        matches!(bench.store.read(Some(user), &txn), Effect::Txn(_))
+        matches!(bench.store.read(Some(&user.into()), &txn), Effect::Txn(_))
     };
-    assert_eq!([read("writer", lease), read("app", lease), read("root", lease)], [false, true, true]);
+    assert_eq!(["writer", "app", "root"].map(|user| read(user, lease)), [false, true, true]);
     assert_eq!(bench.store.attached_keys(lease).collect::<Vec<_>>(), [b"a/1"]);
     // An operator may use another user's lease, and so may any client once auth is disabled.
     assert!(matches!(bench.run_as("root", attach("a/2", lease)), Effect::Txn(_)));
@@ -536,8 +536,8 @@ fn several_permissions_may_cover_a_range_together() {
         ("cc", Some("cd"), true),
         ("b", Some("a"), true),
     ] {
-        assert_eq!(access.has("u", &Privilege::Read(range(start, end))), may, "{start}..{end:?}");
-        assert!(end < Some(start) || !access.has("u", &Privilege::Write(range(start, end))));
+        assert_eq!(access.has(&"u".into(), &Privilege::Read(range(start, end))), may, "{start}..{end:?}");
+        assert!(end < Some(start) || !access.has(&"u".into(), &Privilege::Write(range(start, end))));
     }
 }
 

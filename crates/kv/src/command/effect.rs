@@ -154,6 +154,18 @@ pub enum Refusal {
     SchemasFull,
     /// [`Annotation::if_schemas`](crate::Annotation::if_schemas) does not hold.
     SchemasChanged,
+    /// No issuer has this name, or it has changed since its keys were fetched.
+    NoIssuer(String),
+    /// There are [`MAX_ISSUERS`](crate::MAX_ISSUERS) issuers already.
+    IssuersFull,
+    /// No binding has this name.
+    NoBinding(String),
+    /// A local user with this name would collide with the users of an issuer.
+    NameCollision(String),
+    /// This name does not begin with that of an issuer.
+    NotExternal(String),
+    /// This user is not blocked.
+    NotBlocked(String),
 }
 
 impl Effect {

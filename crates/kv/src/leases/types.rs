@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use lograft_types::{LeaseId, LogIndex, Revision};
 
+use crate::access::ExternalUser;
+
 /// The replicated state of a lease.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Lease {
@@ -20,6 +22,9 @@ pub struct Lease {
     pub measured_at_ms: u64,
     /// The [`owner_id`](crate::owner_id) of the user to whom the lease was granted; 0: no owner.
     pub owner: u64,
+    /// For a lease that was granted to an external user: that user, of whom the state has no other record. The lease
+    /// counts towards the quotas of the roles that they had then.
+    pub external: Option<Arc<ExternalUser>>,
     /// An optional human-readable description.
     pub label: Option<Arc<Label>>,
     /// Whether this is a *TTL lease*, which [`Attachment::Ttl`] has created. It has exactly one key, and ends when

@@ -4,6 +4,7 @@ use lograft_types::level::Feature;
 use lograft_types::{LogIndex, Revision};
 
 use super::Store;
+use crate::Subject;
 use crate::command::Command;
 use crate::command::annotation::Annotation;
 use crate::command::effect::{Effect, Outcome, Refusal};
@@ -14,7 +15,7 @@ impl Store {
     pub(super) fn execute_annotated(
         &mut self,
         index: LogIndex,
-        user: Option<&str>,
+        user: Option<&Subject<'_>>,
         annotation: Annotation,
         command: Command,
     ) -> Outcome {

@@ -16,6 +16,7 @@ use super::early_rules::EarlyRule;
 use super::plan::Plan;
 use super::quota::Growth;
 use super::work::HASHED_BYTES;
+use crate::Subject;
 use crate::access::owner_id;
 use crate::command::effect::{Effect, KeyValue, OpEffect, Outcome, Page, Refusal, TxnEffect, VersionedValue};
 use crate::command::json::{Parts, plain_key_of_set};
@@ -147,7 +148,8 @@ impl Store {
             Command::Authenticated(user_ref, command) => (Some(user_ref), *command),
             command => (None, command),
         };
-        let user = user_ref.as_ref().map(UserRef::user);
+        let user = user_ref.as_ref().map(UserRef::subject);
+        let user = user.as_ref();
         let user_ref = user_ref.as_ref();
         let (request_id, command) = match command {
             Command::Idempotent(request_id, command) => (Some(request_id), *command),
@@ -183,7 +185,7 @@ impl Store {
     }
 
     /// Executes a command, unless it lacks a check or would exceed a quota of its user.
-    fn execute(&mut self, index: LogIndex, user: Option<&str>, command: Command) -> Outcome {
+    fn execute(&mut self, index: LogIndex, user: Option<&Subject<'_>>, command: Command) -> Outcome {
         if let Some(refusal) = self.check_refusal(user, &command) {
             return Outcome { revision: self.revision, effect: Effect::Refused(refusal) };
         }
@@ -196,7 +198,7 @@ impl Store {
     pub(super) fn execute_bare(
         &mut self,
         index: LogIndex,
-        user: Option<&str>,
+        user: Option<&Subject<'_>>,
         mut note: Note,
         command: Command,
     ) -> Outcome {
@@ -273,6 +275,7 @@ impl Store {
                         left_ms: ttl_ms,
                         measured_at_ms: 0,
                         owner,
+                        external: user.and_then(Subject::external).filter(|_| owner != 0).cloned(),
                         label,
                         is_key_ttl: false,
                     };
@@ -313,9 +316,9 @@ impl Store {
     }
 
     /// The [`Lease::owner`] of a lease that `user` creates.
-    pub(super) fn lease_owner(&self, user: Option<&str>) -> u64 {
+    pub(super) fn lease_owner(&self, user: Option<&Subject<'_>>) -> u64 {
         let is_owned = self.enabled_access().is_some() && self.follows(EarlyRule::Owners);
-        if is_owned { user.map_or(0, owner_id) } else { 0 }
+        if is_owned { user.map_or(0, |user| owner_id(user.name())) } else { 0 }
     }
 
     fn upgrade(&mut self, feature_level: u32) {
@@ -350,7 +353,7 @@ impl Store {
     /// `before` is the size of the data before the command.
     pub(super) fn record_changes(
         &mut self,
-        user: Option<&str>,
+        user: Option<&Subject<'_>>,
         mut note: Note,
         before: DataSize,
         (max_records, max_tombstones): (usize, usize),
@@ -367,7 +370,7 @@ impl Store {
         note.is_import &= self.changes.iter().any(|record| record.before.metadata().is_some())
             || note.schemas.iter().any(|change| change.before.is_some());
         let changeset = (changed + note.schemas.len() > 0)
-            .then(|| Changeset::new(self.history.author(user), note, &mut self.changes));
+            .then(|| Changeset::new(self.history.author(user.map(Subject::name)), note, &mut self.changes));
         let evicted = self.history.record(changeset, (before, self.data_size()), max_records)
             + self.tombstones.trim(self.history.floor(), changed + max_tombstones);
         self.touched_keys = self.touched_keys.max(changed).max(evicted);
@@ -398,7 +401,7 @@ impl Store {
     /// Returns the refusal if `growth` would exceed the capacity, or one of the user's quotas.
     fn quota_refusal<'c>(
         &mut self,
-        user: Option<&str>,
+        user: Option<&Subject<'_>>,
         growth: impl Fn(&Self) -> Growth<'c>,
     ) -> Option<Refusal> {
         let (refusal, work) = self.over_quota(user, || growth(self));
@@ -410,7 +413,7 @@ impl Store {
     fn execute_idempotent(
         &mut self,
         index: LogIndex,
-        user: Option<&str>,
+        user: Option<&Subject<'_>>,
         request_id: &RequestId,
         command: Command,
         digest: u64,
@@ -448,7 +451,7 @@ impl Store {
     /// Returns the recorded outcome of a request whose first attempt was applied before auth was enabled or disabled.
     fn outcome_before_auth_toggle(
         &mut self,
-        user: Option<&str>,
+        user: Option<&Subject<'_>>,
         request_id: &RequestId,
         digest: u64,
     ) -> Option<Result<Outcome, OtherRequest>> {
@@ -466,14 +469,20 @@ impl Store {
     ///
     /// # Panics
     /// If the transaction may change something.
-    pub fn read(&self, user: Option<&str>, txn: &Txn) -> Effect {
+    pub fn read(&self, user: Option<&Subject<'_>>, txn: &Txn) -> Effect {
         assert!(!txn.is_write(), "a transaction that writes was passed to the read-only path");
         // Cloning is O(1), and a read-only transaction does not modify the clone.
         self.clone().run_txn(user, txn, &[], self.revision)
     }
 
     /// Executes a transaction. Its changes get the revision `next`. `schemas` count towards its growth.
-    fn run_txn(&mut self, user: Option<&str>, txn: &Txn, schemas: &[SchemaChange], next: Revision) -> Effect {
+    fn run_txn(
+        &mut self,
+        user: Option<&Subject<'_>>,
+        txn: &Txn,
+        schemas: &[SchemaChange],
+        next: Revision,
+    ) -> Effect {
         let mut plan = Plan::new(self, user, txn);
         self.plan(txn, &mut plan);
         self.touched_keys = plan.touched_keys;
@@ -489,7 +498,7 @@ impl Store {
     /// Runs the operations of a planned transaction. `listed_bytes` is the total size returned by Lists so far.
     fn execute_txn(
         &mut self,
-        user: Option<&str>,
+        user: Option<&Subject<'_>>,
         txn: &Txn,
         next: Revision,
         decisions: &mut impl Iterator<Item = bool>,

@@ -8,7 +8,9 @@ use lograft_types::{LeaseId, mark};
 
 use super::Store;
 use super::early_rules::EarlyRule;
-use crate::access::{Access, AccessChange, KeySet, PermissionRules, Privilege, owner_id};
+use crate::Subject;
+use crate::access::federation::{FederationChange, SignIn};
+use crate::access::{Access, AccessChange, KeySet, Login, PermissionRules, Privilege, owner_id};
 use crate::command::effect::Refusal;
 use crate::command::selection::KeyRange;
 use crate::command::txn::{CompareTarget, Op, Operand, Txn};
@@ -29,16 +31,20 @@ impl Store {
 
     /// Whether a lease is visible to a user (`None`: unauthenticated). It is if auth is disabled, the lease has no
     /// owner, the user is its owner or an operator, or etcd's rules apply.
-    pub fn may_use(&self, user: Option<&str>, lease: &Lease) -> bool {
+    pub fn may_use(&self, user: Option<&Subject<'_>>, lease: &Lease) -> bool {
         let Some(access) = self.enabled_access() else { return true };
-        let is_theirs = |user| lease.owner == owner_id(user) || access.is_operator(user);
+        let is_theirs = |user: &Subject<'_>| lease.owner == owner_id(user.name()) || access.is_operator(user);
         access.rules == PermissionRules::Etcd || lease.owner == 0 || user.is_some_and(is_theirs)
     }
 
     /// Returns the leases with an id above `after` that are visible to the user, in order; see [`Self::may_use`].
     /// By etcd's rules, these are the leases whose keys the user may read.
-    pub fn leases_for(&self, user: Option<&str>, after: LeaseId) -> impl Iterator<Item = (LeaseId, &Lease)> {
-        let own = user.map(owner_id);
+    pub fn leases_for(
+        &self,
+        user: Option<&Subject<'_>>,
+        after: LeaseId,
+    ) -> impl Iterator<Item = (LeaseId, &Lease)> + use<'_> {
+        let own = user.map(|user| owner_id(user.name()));
         let has_all =
             self.enabled_access().is_none_or(|access| user.is_some_and(|user| access.is_operator(user)));
         let grants = match user {
@@ -66,14 +72,14 @@ impl Store {
     }
 
     /// Returns a lease if it exists and is visible to the user; see [`Self::may_use`].
-    pub fn lease_for(&self, user: Option<&str>, id: LeaseId) -> Option<&Lease> {
+    pub fn lease_for(&self, user: Option<&Subject<'_>>, id: LeaseId) -> Option<&Lease> {
         self.lease(id).filter(|lease| self.may_use(user, lease))
     }
 
     /// Whether a user may keep a lease alive, which requires write permission on all attached keys. For an unowned
     /// lease one key is enough: otherwise any user could block keep-alives by attaching a key of their own.
     /// etcd's rules do not let them attach one.
-    pub fn may_keep_alive(&self, user: &str, lease: LeaseId) -> bool {
+    pub fn may_keep_alive(&self, user: &Subject<'_>, lease: LeaseId) -> bool {
         let grants = self.access().grants(user);
         let is_unowned = self.lease(lease).is_some_and(|lease| lease.owner == 0);
         if is_unowned
@@ -86,14 +92,14 @@ impl Store {
     }
 
     /// Whether a user may read the metadata of all keys attached to a lease.
-    pub fn can_list_lease_keys(&self, user: &str, lease: LeaseId) -> bool {
+    pub fn can_list_lease_keys(&self, user: &Subject<'_>, lease: LeaseId) -> bool {
         let grants = self.access().grants(user);
         self.attached_keys(lease).all(|key| self.access().reveals_metadata(&grants, key))
     }
 
     /// Whether a user may attach keys to a lease that is visible to them. For an unowned lease, this requires an
     /// operator role or write permission on the first attached key, if any. etcd's rules require it on all keys.
-    pub(super) fn may_attach(&self, user: Option<&str>, lease: &Lease, id: LeaseId) -> bool {
+    pub(super) fn may_attach(&self, user: Option<&Subject<'_>>, lease: &Lease, id: LeaseId) -> bool {
         let (Some(access), Some(user)) = (self.enabled_access(), user) else { return true };
         if access.rules == PermissionRules::Etcd {
             return self.has_keys_within(id, &access.grants(user).writable);
@@ -111,7 +117,8 @@ impl Store {
         if command.is_leader_only() && user_ref.is_none() {
             return None;
         }
-        let Some(user) = user_ref.filter(|user_ref| access.is_valid_user(user_ref)).map(UserRef::user) else {
+        let Some(user) = &user_ref.filter(|user_ref| access.is_valid_user(user_ref)).map(UserRef::subject)
+        else {
             mark!(UnauthenticatedRefused);
             return Some(Refusal::Unauthenticated);
         };
@@ -142,19 +149,22 @@ impl Access {
     /// Returns the missing privilege if the command is a transaction and the user may write no key at all. Deleting an
     /// empty range needs no other permission, so any user could otherwise fill the log. Not checked when entries are
     /// applied.
-    pub fn missing_any_write(&self, user: &str, command: &Command) -> Option<Privilege> {
+    pub fn missing_any_write(&self, user: &Subject<'_>, command: &Command) -> Option<Privilege> {
         let writes = || self.grants(user).writable.has_ranges();
         (matches!(command.inner(), Command::Txn(_)) && !writes())
             .then(|| Privilege::Write(KeyRange::default()))
     }
 
-    /// Whether the user exists and still has the token or password with which they authenticated.
+    /// Whether the credential with which the user has authenticated is still valid.
     fn is_valid_user(&self, user_ref: &UserRef) -> bool {
-        let Some(user) = self.users.get(user_ref.user()) else { return false };
-        match user_ref {
-            UserRef::User(_) => true,
-            UserRef::Password { password_id, .. } => user.password_id() == Some(*password_id),
-            UserRef::Token { token, .. } => {
+        match (user_ref, self.users.get(user_ref.user())) {
+            (UserRef::External { external, version }, _) => {
+                *version == self.federation.version && self.federation.has_name(&external.name)
+            }
+            (_, None) => false,
+            (UserRef::User(_), Some(_)) => true,
+            (UserRef::Password { password_id, .. }, Some(user)) => user.password_id() == Some(*password_id),
+            (UserRef::Token { token, .. }, Some(user)) => {
                 let mut from = user.tokens.range::<str, _>((Bound::Included(&**token), Bound::Unbounded));
                 from.next().is_some_and(|(sha256, _)| sha256.starts_with(token))
             }
@@ -164,7 +174,7 @@ impl Access {
     /// Returns the first privilege that a user lacks for a command. Does not check the keys attached to a lease.
     ///
     /// Which commands are allowed must never change between versions: nodes that disagreed would diverge.
-    pub fn missing_for_command(&self, user: &str, command: &Command) -> Option<Privilege> {
+    pub fn missing_for_command(&self, user: &Subject<'_>, command: &Command) -> Option<Privilege> {
         match command {
             Command::Set { key, if_mod_revision, .. } | Command::Delete { key, if_mod_revision } => {
                 self.missing_privilege(user, Privilege::Write(KeyRange::only(key))).or_else(|| {
@@ -177,8 +187,15 @@ impl Access {
             Command::Txn(txn) => self.missing_for_txn(user, txn),
             Command::Grant { .. } => self.missing_privilege(user, Privilege::Lease),
             Command::Revoke { .. } => None,
-            Command::Access(AccessChange::Logout { user: owner, .. }) if owner == user => None,
-            Command::Access(AccessChange::Login { login, .. }) if login.user == user => None,
+            Command::Access(
+                AccessChange::Logout { user: owner, .. }
+                | AccessChange::Login { login: Login { user: owner, .. }, .. }
+                | AccessChange::ChangePassword { user: owner, .. }
+                | AccessChange::Federation(
+                    FederationChange::SignIn { sign_in: SignIn { user: owner, .. }, .. }
+                    | FederationChange::SignOut { user: owner, .. },
+                ),
+            ) if owner == user.name() => None,
             // Kubernetes compacts periodically, and should not need an operator role for that.
             Command::Compact { .. } if self.has(user, &Privilege::Write(KeyRange::default())) => None,
             Command::Access(_) | Command::Compact { .. } | Command::LimitHistory { .. } => {
@@ -206,7 +223,7 @@ impl Access {
     }
 
     /// Returns the first privilege that a user lacks for a transaction, checking both branches.
-    pub fn missing_for_txn(&self, user: &str, txn: &Txn) -> Option<Privilege> {
+    pub fn missing_for_txn(&self, user: &Subject<'_>, txn: &Txn) -> Option<Privilege> {
         let reads = |range: KeyRange| self.missing_privilege(user, Privilege::Read(range));
         let writes = |range: KeyRange| self.missing_privilege(user, Privilege::Write(range));
         let reads_metadata = |key: &Bytes| {

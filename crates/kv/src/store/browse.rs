@@ -12,6 +12,7 @@ use lograft_types::{LeaseId, Revision};
 use memchr::memmem::Finder;
 
 use super::Store;
+use crate::Subject;
 use crate::command::selection::KeyRange;
 use crate::map::ordered_map::Usage;
 use crate::map::stored_value::StoredValue;
@@ -168,7 +169,7 @@ impl Store {
     /// user sees only the keys whose metadata they may read. Visits every key that is attached to a granted lease.
     pub fn locks(
         &self,
-        user: Option<&str>,
+        user: Option<&Subject<'_>>,
         names: &KeyRange,
         limit: usize,
     ) -> BTreeMap<&[u8], Vec<LockCandidate<'_>>> {
@@ -289,6 +290,6 @@ mod tests {
         let locks = store.locks(None, &KeyRange::default(), 9);
         let leases: Vec<_> = locks[&b"job"[..]].iter().map(|candidate| candidate.lease.get()).collect();
         assert_eq!((locks.len(), leases), (1, vec![negative, 26, 1]));
-        assert!(store.locks(Some("no permissions"), &KeyRange::default(), 9).is_empty());
+        assert!(store.locks(Some(&"no permissions".into()), &KeyRange::default(), 9).is_empty());
     }
 }

@@ -16,6 +16,7 @@ use twox_hash::XxHash3_64;
 
 use super::Store;
 use super::plan::Plan;
+use crate::Subject;
 use crate::command::Command;
 use crate::command::annotation::Check;
 use crate::command::effect::{Effect, Refusal};
@@ -89,7 +90,7 @@ impl Store {
     }
 
     /// Executes a command in a clone, without regard to permissions, its request id or schemas.
-    pub fn rehearse(&self, user: Option<&str>, command: &Command) -> Rehearsal {
+    pub fn rehearse(&self, user: Option<&Subject<'_>>, command: &Command) -> Rehearsal {
         let check = Check { revision: self.revision, digest: self.digest(user, command) };
         let mut store = self.clone();
         store.applied = self.applied.next();
@@ -118,7 +119,7 @@ impl Store {
     }
 
     /// Returns the refusal if a command needs a check, and has none that still holds.
-    pub(super) fn check_refusal(&mut self, user: Option<&str>, command: &Command) -> Option<Refusal> {
+    pub(super) fn check_refusal(&mut self, user: Option<&Subject<'_>>, command: &Command) -> Option<Refusal> {
         let schemas = self.schemas_for(command);
         if schemas.is_empty() {
             return None;
@@ -160,7 +161,7 @@ impl Store {
     }
 
     /// Hashes all that a verdict depends on besides the schemas' keys. A comparison may read any other key.
-    fn digest(&self, user: Option<&str>, command: &Command) -> u64 {
+    fn digest(&self, user: Option<&Subject<'_>>, command: &Command) -> u64 {
         let mut branches = Vec::new();
         if let Command::Txn(txn) = command.inner() {
             let mut plan = Plan::new(self, user, txn);

@@ -4,6 +4,7 @@
 //! differences that decide whether a write takes effect are listed. The others have changed only responses.
 
 use super::Store;
+use crate::Subject;
 use crate::access::{Access, Privilege};
 use crate::command::Command;
 use crate::command::selection::KeyRange;
@@ -31,7 +32,7 @@ impl Store {
 
 impl Access {
     /// Whether a user could run a command before [`EarlyRule::LeasePermissions`].
-    pub(super) fn allowed_early(&self, user: &str, command: &Command) -> bool {
+    pub(super) fn allowed_early(&self, user: &Subject<'_>, command: &Command) -> bool {
         let is_allowed = self.missing_for_command(user, command).is_none();
         if let Command::Txn(txn) = command {
             return is_allowed && self.may_read_all(user, txn);
@@ -40,7 +41,7 @@ impl Access {
     }
 
     /// Whether a user may read the values of the keys that a transaction compares or lists.
-    fn may_read_all(&self, user: &str, txn: &Txn) -> bool {
+    fn may_read_all(&self, user: &Subject<'_>, txn: &Txn) -> bool {
         let may_read = |range: KeyRange| self.has(user, &Privilege::Read(range));
         let may_compare = txn.compare.iter().all(|compare| match &compare.keys {
             CompareTarget::Key(key) => may_read(KeyRange::only(key)),

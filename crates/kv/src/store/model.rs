@@ -213,6 +213,7 @@ impl Model {
                         left_ms: ttl_ms,
                         measured_at_ms: 0,
                         owner,
+                        external: None,
                         label,
                         is_key_ttl: false,
                     },

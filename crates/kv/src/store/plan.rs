@@ -7,6 +7,7 @@ use lograft_types::level::Feature;
 
 use super::Store;
 use super::work::HASHED_BYTES;
+use crate::Subject;
 use crate::command::effect::{Page, Refusal};
 use crate::command::selection::{Selection, Sort};
 use crate::command::txn::{
@@ -19,7 +20,7 @@ use crate::leases::types::Attachment;
 #[derive(Debug, Default)]
 pub(super) struct Plan<'t> {
     /// The user on whose behalf the transaction runs.
-    user: Option<&'t str>,
+    user: Option<&'t Subject<'t>>,
     /// See [`Txn::is_large`].
     is_large: bool,
     /// See [`Txn::large_result_bytes`].
@@ -48,7 +49,7 @@ pub(super) struct Plan<'t> {
 
 impl<'t> Plan<'t> {
     /// Creates an empty plan for a user's transaction.
-    pub(super) fn new(store: &Store, user: Option<&'t str>, txn: &Txn) -> Self {
+    pub(super) fn new(store: &Store, user: Option<&'t Subject<'t>>, txn: &Txn) -> Self {
         let is_large = txn.is_large();
         let large_result_bytes = txn.large_result_bytes.unwrap_or(0).min(MAX_LARGE_RETURNED_BYTES);
         let max_counted_keys = if is_large { store.large_work_limit() } else { MAX_TOUCHED_KEYS + 1 };

@@ -13,6 +13,7 @@ use lograft_types::{LeaseId, ValueType};
 
 use super::Store;
 use super::ttl::Turnover;
+use crate::Subject;
 use crate::access::Resources;
 use crate::access::state::Quota;
 use crate::command::effect::Refusal;
@@ -113,7 +114,9 @@ impl Quota {
     fn leases(&self, store: &Store) -> u64 {
         let key_ttls =
             |owner| if store.counts_ttls_as_leases() { store.leases.key_ttls_of(owner) } else { 0 };
-        self.owners.iter().map(|owner| store.leases.granted_to(*owner) + key_ttls(*owner)).sum()
+        let local: u64 =
+            self.owners.iter().map(|owner| store.leases.granted_to(*owner) + key_ttls(*owner)).sum();
+        local + store.leases.granted_to_external(&self.role)
     }
 
     /// Like [`Self::exceeded_by_data`], for the number of leases.
@@ -374,7 +377,7 @@ impl Store {
     /// Returns the refusal if `growth` would exceed one of the user's quotas, and the cost of the check.
     pub(super) fn over_quota<'c>(
         &self,
-        user: Option<&str>,
+        user: Option<&Subject<'_>>,
         growth: impl FnOnce() -> Growth<'c>,
     ) -> (Option<Refusal>, usize) {
         let Some((user, access)) = user.zip(self.enabled_access()) else { return (None, 0) };

@@ -67,10 +67,12 @@ pub(crate) fn lease_hash(id: LeaseId, lease: &Lease) -> u128 {
             with_number(with_number(hash, measured_at_ms), granted_revision)
         }
     };
+    let external = lease.external.iter().flat_map(|user| std::iter::once(&user.name).chain(&user.roles));
+    let hash = external.fold(hash, |hash, name| with_number(hash, crate::owner_id(name)));
     if lease.is_key_ttl { with_number(hash, 1) } else { hash }
 }
 
-/// The hash of a lease without its `measured_at_ms`, `granted_revision` and `is_key_ttl`.
+/// The hash of a lease without its `measured_at_ms`, `granted_revision`, `external` and `is_key_ttl`.
 fn lease_base_hash(id: LeaseId, lease: &Lease) -> u128 {
     let mut bytes = [0; 64];
     let since_s = lease.label.as_ref().map_or(0, |label| label.since_s);

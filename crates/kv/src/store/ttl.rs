@@ -13,6 +13,7 @@ use lograft_types::{LeaseId, LogIndex, Revision};
 use twox_hash::XxHash3_128;
 
 use super::Store;
+use crate::Subject;
 use crate::command::txn::{Op, Txn};
 use crate::leases::types::{Attachment, Lease};
 
@@ -125,7 +126,7 @@ impl Store {
     /// Creates the TTL lease for a key that `user` is about to write at revision `next`.
     pub(super) fn start_ttl(
         &mut self,
-        user: Option<&str>,
+        user: Option<&Subject<'_>>,
         key: &[u8],
         ttl_ms: u64,
         next: Revision,
@@ -142,6 +143,7 @@ impl Store {
             left_ms: ttl_ms,
             measured_at_ms,
             owner: self.lease_owner(user),
+            external: None,
             ..Lease::default()
         };
         self.leases.start_ttl(id, lease);

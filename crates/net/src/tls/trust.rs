@@ -53,6 +53,16 @@ impl Trust {
         Ok(Arc::new(trust))
     }
 
+    /// Reads the contents of a CA file.
+    ///
+    /// # Errors
+    /// Fails if they have no well-formed certificate.
+    pub fn from_pem(text: &str) -> Result<Arc<Self>, String> {
+        let entries =
+            super::pem::certificates(text.as_bytes()).map_err(|why| format!("invalid CA: {why}"))?;
+        Ok(Arc::new(Self::new(entries)))
+    }
+
     /// Returns the system's CAs, which are read once. There may be none. `SSL_CERT_FILE` and `SSL_CERT_DIR` replace
     /// them.
     pub fn system() -> Arc<Self> {

@@ -42,9 +42,9 @@ impl DiskReserve {
         cost_bytes: u64,
         preserves_operator_reserve: bool,
     ) -> bool {
-        let user = command.split_user().0.map(UserRef::user);
+        let user = command.split_user().0.map(UserRef::subject);
         let access = store.enabled_access();
-        let is_operator = access.is_none_or(|access| user.is_some_and(|user| access.is_operator(user)));
+        let is_operator = access.is_none_or(|access| user.is_some_and(|user| access.is_operator(&user)));
         if is_operator && is_useful(store, command.inner()) {
             return true;
         }

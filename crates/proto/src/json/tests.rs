@@ -252,14 +252,12 @@ fn auth() -> v1::ShowAuthResponse {
     let token = v1::Token { user: "ann".into(), sha256: "ab".into(), ..Default::default() };
     let tokens = vec![v1::Token { created_s: 1, expires_s: 2, ..token.clone() }, token];
     v1::ShowAuthResponse {
-        users_with_password: Vec::new(),
-        rules: String::new(),
-        rate_limits: Vec::new(),
         header: HEADER,
         enabled: true,
         roles: vec![role],
         users: vec![user],
         tokens,
+        ..Default::default()
     }
 }
 

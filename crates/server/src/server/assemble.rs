@@ -207,6 +207,7 @@ impl Parts {
             backup: uploads.status.clone(),
             data_dir: process.config.data_dir.clone(),
             etcd_wal_dir: crate::data_dir::takeover::wal_dir(&process.config),
+            kubernetes_audience: process.config.kubernetes_audience.clone(),
         };
         Service::new(ServiceConfig {
             handle: self.handle.clone(),

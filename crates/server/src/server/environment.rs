@@ -14,7 +14,9 @@ use lograft_node::{Header, MemberStatus, WriteBlocker};
 use lograft_proto::v1;
 use lograft_proto::v1::write_blocker::Reason;
 use lograft_runtime::tasks::blocking;
-use lograft_service::{Environment, Leftovers, PortStatus, Reachability};
+use lograft_service::{
+    Environment, KubernetesAccount, Leftovers, PortStatus, ProviderRequest, ProviderResponse, Reachability,
+};
 use lograft_storage::set_aside;
 use lograft_types::uploads::BackupStatus;
 use prost::Message;
@@ -36,6 +38,7 @@ pub(super) struct ServerEnvironment {
     pub(super) backup: Option<watch::Receiver<BackupStatus>>,
     pub(super) data_dir: PathBuf,
     pub(super) etcd_wal_dir: PathBuf,
+    pub(super) kubernetes_audience: Option<String>,
 }
 
 impl Environment for ServerEnvironment {
@@ -59,6 +62,18 @@ impl Environment for ServerEnvironment {
         // The members that have not got the same list yet still accept this node.
         let is_revoked = peers.tls.as_deref().is_some_and(Tls::is_revoked);
         !self.tolerates_unusable_certificates && (refuses_clients || is_revoked)
+    }
+
+    fn call_provider(&self, request: ProviderRequest) -> Fetch<ProviderResponse> {
+        super::providers::call(request).boxed()
+    }
+
+    fn kubernetes_audience(&self) -> Option<&str> {
+        self.kubernetes_audience.as_deref()
+    }
+
+    fn kubernetes_account(&self) -> Result<KubernetesAccount, String> {
+        super::providers::kubernetes_account()
     }
 
     fn ports(&self) -> Vec<PortStatus> {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::OptionFuture;
 use lograft_admission::tenants::Tenant;
-use lograft_kv::{Access, Command, KeyRange, Privilege, RequestId, RequestMark, Txn};
+use lograft_kv::{Access, Command, KeyRange, Privilege, RequestId, RequestMark, Subject, Txn};
 use lograft_node::ResponseBody;
 use lograft_os::clock::now_s;
 use tokio::time::sleep;
@@ -89,12 +89,13 @@ impl Permission<'_> {
         self,
         context: &'a RequestContext,
         auth: Option<&'a Arc<Access>>,
-    ) -> Result<Option<&'a str>, Denial> {
+    ) -> Result<Option<Subject<'a>>, Denial> {
         let Some(access) = auth else { return Ok(None) };
         if matches!(self, Self::Observe) && context.reservation.remote().is_observer {
             return Ok(None);
         }
-        let user = context.principal.user(access)?;
+        let subject = context.principal.user(access)?;
+        let user = &subject;
         let missing = match self {
             Self::Authenticated => None,
             Self::Read(range) => access.missing_privilege(user, Privilege::Read(range.clone())),
@@ -118,7 +119,10 @@ impl Permission<'_> {
                 .or_else(|| access.missing_privilege(user, Privilege::Read(KeyRange::default()))),
             Self::Operate => access.missing_privilege(user, Privilege::Operate),
         };
-        missing.map_or(Ok(Some(user)), |privilege| Err(Denial::Forbidden(user.to_owned(), privilege)))
+        match missing {
+            Some(privilege) => Err(Denial::Forbidden(user.name().to_owned(), privilege)),
+            None => Ok(Some(subject)),
+        }
     }
 }
 
@@ -130,7 +134,8 @@ impl Authorizer {
     /// Resolves a principal against the local auth state.
     pub(crate) fn authenticate(&self, principal: &Principal, remote: &Remote) -> Identity {
         let auth = self.node.auth().filter(|_| !remote.is_observer);
-        let user = auth.as_deref().map(|access| principal.user(access).map(Arc::from)).transpose();
+        let user =
+            auth.as_deref().map(|access| principal.user(access).map(|user| user.name().into())).transpose();
         let tenant = principal.tenant(auth.as_ref(), remote);
         match user {
             Ok(user) => Identity { tenant, user, denial: None },
@@ -145,7 +150,7 @@ impl Authorizer {
         context: &'a RequestContext,
         auth: Option<&'a Arc<Access>>,
         permission: Permission<'_>,
-    ) -> Result<Option<&'a str>, Error> {
+    ) -> Result<Option<Subject<'a>>, Error> {
         permission.check(context, auth).map_err(|denial| self.deny(context, permission, denial))
     }
 
@@ -236,6 +241,7 @@ impl Authorizer {
                     // The token has expired according to this node, but the node has no majority and may have missed an
                     // extension. Return "no leader" instead of a denial, so that the client tries another node.
                     Err(Denial::Expired(..)) => return error,
+                    Err(Denial::External(rejection)) if rejection.is_expiry() => return error,
                     _ => Some(CONFIRM_PAUSE),
                 },
             };
@@ -248,8 +254,7 @@ impl Authorizer {
     }
 
     fn time_to_expiry(&self, context: &RequestContext) -> Option<Duration> {
-        let Principal::Token(digest) = &context.principal else { return None };
-        let end_s = self.node.auth()?.token(digest)?.1.end_s();
+        let end_s = context.principal.end_s(&*self.node.auth()?)?;
         Some(Duration::from_secs(end_s.saturating_sub(now_s())).min(EXPIRY_CHECK_INTERVAL))
     }
 
@@ -261,10 +266,13 @@ impl Authorizer {
         command: &Command,
     ) -> Error {
         let user = match &denial {
-            Denial::Expired(user, _) => Some(user.clone()),
+            Denial::Expired(user, _) => Some(Subject::Local(user.clone().into())),
             Denial::Forbidden(..) | Denial::LeaseKeys(_) => {
-                let current = context.principal.known_user(self.node.auth().as_ref()).map(str::to_owned);
-                current.or_else(|| context.admitted_user.as_deref().map(str::to_owned))
+                let current =
+                    context.principal.known_user(self.node.auth().as_ref()).map(Subject::into_owned);
+                // The request ids of an external user, whose name has a colon, are not found by that name alone.
+                let admitted = context.admitted_user.as_deref().filter(|name| !name.contains(':'));
+                current.or_else(|| admitted.map(Subject::from))
             }
             // Return no user, so that the code below does not look up whether this request id was already applied. An
             // unauthenticated client must not learn which requests other clients have sent.
@@ -272,6 +280,7 @@ impl Authorizer {
             | Denial::Unknown(_)
             | Denial::UnknownCertificate
             | Denial::Insecure
+            | Denial::External(_)
             | Denial::Invalid(_) => None,
         };
         // If the token expired only recently, the outcome is unknown: an earlier attempt of this write may be in the

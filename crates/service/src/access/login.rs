@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex};
 
 use bcrypt::Version;
 use lograft_admission::tenants::{Pool, PoolPermit, Tenant};
-use lograft_kv::{Access, AccessChange, Command, Effect, Outcome, User};
+use lograft_kv::{Access, AccessChange, Command, Effect, FederationChange, Outcome, Subject, User};
 use lograft_node::{Header, ResponseBody};
 use lograft_os::clock::now_s;
 use lograft_os::sync::lock;
@@ -109,6 +109,47 @@ impl Service {
     /// Fails if the principal is not an operator, or the password is too long or was sent without TLS.
     pub async fn hash_password(&self, context: &RequestContext, password: String) -> Result<String, Error> {
         self.require_operator(context).await.map_err(Error::not_applied)?;
+        self.hash_new_password(context, password).await
+    }
+
+    /// Replaces the password of the caller, who must be a local user, and ends their logins.
+    ///
+    /// # Errors
+    /// Fails if `old` is not their password, or like [`Self::hash_password`].
+    pub async fn change_password(
+        &self,
+        context: &RequestContext,
+        old: String,
+        new: String,
+    ) -> Result<Header, Error> {
+        let auth = self.0.node.barrier(context).await?;
+        let caller = self.0.authorizer.authorize_in(context, auth.as_ref(), Permission::Authenticated);
+        let Some((access, caller)) = auth.as_ref().zip(caller.map_err(Error::not_applied)?) else {
+            return Err(Error::rejected(Reason::AuthDisabled, "authentication is disabled: name the user"));
+        };
+        let user = caller.local().and_then(|name| access.users.get(name));
+        let Some((stored, replaces)) = user.and_then(|user| user.password.clone().zip(user.password_id()))
+        else {
+            return Err(Error::invalid(
+                "you have no password in this cluster: only an operator can give you one",
+            ));
+        };
+        if new.is_empty() {
+            return Err(Error::invalid("the new password is empty"));
+        }
+
+        let password = self.hash_new_password(context, new).await?;
+        let turn = self.0.logins.turn(context, context.reservation.tenant()).await?;
+        let cost = self.settings().bcrypt_cost;
+        if !blocking(move || (verify(&old, Some(&stored), cost), turn)).await.0 {
+            let error = Error::rejected(Reason::PermissionDenied, "not applied: the old password is wrong");
+            return Err(self.0.audit.denied(context, error, None));
+        }
+        let change = AccessChange::ChangePassword { user: caller.name().to_owned(), replaces, password };
+        Ok(self.write(context, Command::Access(change)).await?.header)
+    }
+
+    async fn hash_new_password(&self, context: &RequestContext, password: String) -> Result<String, Error> {
         if !context.reservation.remote().is_private {
             return Err(Error::from(Denial::Insecure).not_applied());
         }
@@ -121,7 +162,8 @@ impl Service {
     }
 
     /// Returns a token for `user`, whatever credential the request itself has. One of the user's tokens is accepted as
-    /// the password too, and is returned. That creates no login, and is not audited.
+    /// the password too, and is returned. That creates no login, and is not audited. So is a JWT, with any `user`,
+    /// because many clients of etcd can only log in.
     ///
     /// # Errors
     /// Fails if auth is disabled, the password is wrong or was sent without TLS, too many logins are waiting, or no
@@ -137,7 +179,19 @@ impl Service {
         let mut context = context.clone();
         context.principal = Principal::from_token(password, remote);
         context.admitted_user = None;
-        let is_token = || context.principal.known_user(self.0.node.auth().as_ref()) == Some(user);
+        if let Principal::UnverifiedJwt(jwt) = &context.principal
+            && self.0.node.auth().is_some()
+        {
+            context.principal = match self.resume_jwt(&context.principal) {
+                Some(known) => known,
+                None => self.verify_jwt(&context, jwt).await?,
+            };
+        }
+        let is_token = || match context.principal.known_user(self.0.node.auth().as_ref()) {
+            Some(Subject::Local(name)) => name == user,
+            Some(Subject::External(_)) => true,
+            None => false,
+        };
         if !is_token() {
             self.0.node.confirm().await?;
         }
@@ -228,11 +282,17 @@ impl Service {
         Ok(token)
     }
 
-    /// Ends the login whose token the request has, and its streams. Any other credential stays valid.
+    /// Ends the login or the sign-in whose token the request has, and its streams. Any other credential stays valid.
     ///
     /// # Errors
     /// Fails if the client is not authenticated, or the write fails.
     pub async fn logout(&self, context: &RequestContext) -> Result<Header, Error> {
+        if let (Principal::Token(sha256), Some(access)) = (&context.principal, self.0.node.auth())
+            && let Some(sign_in) = access.sign_ins.get(&**sha256)
+        {
+            let change = FederationChange::SignOut { user: sign_in.user.clone(), sha256: sha256.to_string() };
+            return Ok(self.write(context, Command::Access(AccessChange::Federation(change))).await?.header);
+        }
         let Principal::Session(session) = &context.principal else {
             self.0.authorizer.authorize(context, Permission::Authenticated, Freshness::ConfirmDenial).await?;
             return Ok(self.handle().feed().present());

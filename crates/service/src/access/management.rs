@@ -6,15 +6,17 @@ use std::time::Duration;
 
 use lograft_admission::tenants::Tenant;
 use lograft_kv::{
-    Access, AccessChange, Command, Effect, KeyPermission, MAX_ACCESS_BYTES, Outcome, Privilege, Refusal,
-    Resources, Role, Token, User, UserRef,
+    Access, AccessChange, Command, Effect, FederationChange, KeyPermission, MAX_ACCESS_BYTES, Outcome,
+    Privilege, Refusal, Resources, Role, Subject, Token, User, UserRef,
 };
 use lograft_node::{Consistency, Header, ResponseBody};
 use lograft_os::clock::{date, now_s};
+use lograft_os::sync::lock;
 use lograft_types::{Reason, token};
 use tokio::time::{Instant, sleep};
 
 use crate::access::authorizer::{Freshness, Permission};
+use crate::access::federation;
 use crate::access::principal::{Denial, Principal};
 use crate::audit::AuditEvent;
 use crate::data::keys::PAIR_OVERHEAD_BYTES;
@@ -24,6 +26,9 @@ use crate::{Error, Reply, RequestContext, Service, validate};
 /// The status shows a warning this long before the last operator token expires. One week is short enough that a new
 /// 30-day token causes no warning.
 const EXPIRY_WARNING_S: u64 = 7 * 86_400;
+
+/// The approximate size of a sign-in in a response.
+const SIGN_IN_BYTES: usize = 192;
 
 /// The auth state and quota usage, as returned to an operator.
 #[derive(Clone, Debug)]
@@ -55,7 +60,7 @@ impl Service {
     pub async fn who_am_i(&self, context: &RequestContext) -> Result<Reply<Caller>, Error> {
         let auth = self.0.node.auth();
         let user = self.0.authorizer.authorize_in(context, auth.as_ref(), Permission::Authenticated)?;
-        let access = auth.as_deref().zip(user);
+        let access = auth.as_deref().zip(user.as_ref());
         let has = |privilege| access.is_none_or(|(access, user)| access.has(user, &privilege));
         let keys = match access {
             Some((access, user)) => access.roles_of(user).flat_map(|role| role.keys.clone()).collect(),
@@ -74,7 +79,12 @@ impl Service {
         };
         let status = self.handle().status().await?;
         let feature_level = status.feature_level;
-        let value = Caller { node: status.name, user: user.map(str::to_owned), permissions, feature_level };
+        let value = Caller {
+            node: status.name,
+            user: user.map(|user| user.name().to_owned()),
+            permissions,
+            feature_level,
+        };
         Ok(Reply { header: status.header, value })
     }
 
@@ -98,7 +108,8 @@ impl Service {
         let view = self.view_as_operator(context).await?;
         let usage = self.quota_usage(&view).map(|(role, _, used)| (role.clone(), used)).collect();
         let overview = AuthOverview { access: Arc::clone(operators_access(&view)), usage };
-        view.reply(context, MAX_ACCESS_BYTES as usize, overview).await
+        let size_bytes = MAX_ACCESS_BYTES as usize + overview.access.sign_ins.len() * SIGN_IN_BYTES;
+        view.reply(context, size_bytes, overview).await
     }
 
     /// Returns the auth state to an operator, or to a user for whom `is_own` holds. The caller must pass on only what
@@ -188,13 +199,21 @@ impl Service {
             }
             AccessChange::RemoveToken { user, sha256 } => {
                 (*user, *sha256) = find_token(&access, user, sha256)?;
-                if matches!(&context.principal, Principal::Token(own) if **own == **sha256) {
+                if access.sign_ins.contains_key(sha256) {
+                    let sign_out = FederationChange::SignOut { user: user.clone(), sha256: sha256.clone() };
+                    change = AccessChange::Federation(sign_out);
+                } else if matches!(&context.principal, Principal::Token(own) if **own == **sha256) {
                     let message = "not applied: this request is authenticated with the token that it would remove, \
                         which could lock you out: create a new token, and retry with that token";
                     return Err(Error::rejected(Reason::WouldLockOut, message));
                 }
             }
+            AccessChange::Federation(FederationChange::SetIssuer { name, issuer }) => {
+                self.complete_issuer(&access, name, issuer).await?;
+            }
             AccessChange::Disable
+            | AccessChange::Federation(_)
+            | AccessChange::ChangePassword { .. }
             | AccessChange::SetRole { .. }
             | AccessChange::RemoveRole { .. }
             | AccessChange::SetUser { .. }
@@ -256,7 +275,9 @@ impl Service {
 
     /// How many watches the users of a role have on this node.
     pub(crate) fn role_watches(&self, access: &Access, role: &str) -> u64 {
-        access.users_of(role).map(|user| self.handle().feed().tenant_watches(Tenant::user(user)) as u64).sum()
+        let external = lock(&self.0.external_watchers);
+        let tenants = access.users_of(role).map(Tenant::user).chain(external.with_role(role));
+        tenants.map(|tenant| self.handle().feed().tenant_watches(tenant) as u64).sum()
     }
 
     async fn view_as_operator(&self, context: &RequestContext) -> Result<View, Error> {
@@ -291,7 +312,10 @@ impl Service {
                 Err(Error::invalid("a rate limit needs requests_per_s, bytes_per_s or both"))
             }
             AccessChange::Logout { .. } => Err(Error::invalid("a logout needs the login's token")),
-            AccessChange::Login { .. } => Err(Error::invalid("a login needs the user's password")),
+            AccessChange::Login { .. } | AccessChange::ChangePassword { .. } => {
+                Err(Error::invalid("this change needs the user's password"))
+            }
+            AccessChange::Federation(change) => federation::changes::validate(change),
             AccessChange::AddRootToken { .. } => Err(Error::invalid("only a node can add a root token")),
             AccessChange::SetUser { name, .. }
             | AccessChange::AddUser { name, .. }
@@ -326,12 +350,15 @@ fn check_no_lockout(context: &RequestContext, access: &Arc<Access>) -> Result<()
         return Ok(());
     }
     match Permission::Operate.check(context, Some(access)) {
-        Ok(_) => Ok(()),
+        Ok(Some(Subject::Local(_)) | None) => Ok(()),
         Err(denial @ (Denial::Insecure | Denial::Invalid(_) | Denial::Expired(..))) => {
             Err(Error::from(denial).not_applied())
         }
-        Err(
+        // An issuer may be unreachable when it is needed most.
+        Ok(Some(Subject::External(_)))
+        | Err(
             Denial::NoCredentials
+            | Denial::External(_)
             | Denial::Unknown(_)
             | Denial::UnknownCertificate
             | Denial::Forbidden(..)
@@ -368,7 +395,8 @@ fn check_credential_remains(
     };
     // The state machine reports why a change is invalid.
     let Ok(after) = before.clone().with(change) else { return Ok(()) };
-    let stays_operator = context.principal.user(&after).is_ok_and(|user| after.is_operator(user));
+    let stays_operator =
+        context.principal.user(&after).is_ok_and(|user| user.local().is_some() && after.is_operator(&user));
 
     if stays_operator || has_credential(&after) || !has_credential(before) {
         return Ok(());
@@ -378,11 +406,14 @@ fn check_credential_remains(
     Err(Error::rejected(Reason::WouldLockOut, message))
 }
 
-/// Returns the user and the SHA-256 of the only token whose digest begins with `digits`. An empty `user` matches all.
+/// Returns the user and the SHA-256 of the only token or sign-in whose digest begins with `digits`. An empty `user` matches all.
 fn find_token(access: &Access, user: &str, digits: &str) -> Result<(String, String), Error> {
-    let users = access.users.iter().filter(|(name, _)| user.is_empty() || *name == user);
-    let tokens = users.flat_map(|(name, user)| user.tokens.keys().map(move |sha256| (name, sha256)));
-    let mut found = tokens.filter(|(_, sha256)| sha256.starts_with(digits));
+    let tokens =
+        access.users.iter().flat_map(|(name, user)| user.tokens.keys().map(move |sha256| (name, sha256)));
+    let sign_ins = access.sign_ins.iter().map(|(sha256, sign_in)| (&sign_in.user, sha256));
+    let mut found = tokens
+        .chain(sign_ins)
+        .filter(|(name, sha256)| (user.is_empty() || *name == user) && sha256.starts_with(digits));
     match (found.next(), found.next()) {
         (Some((user, sha256)), None) => Ok((user.clone(), sha256.clone())),
         (None, _) => Err((&Refusal::NoToken).into()),

@@ -8,10 +8,12 @@ use std::sync::Arc;
 
 use lograft_admission::reservations::Remote;
 use lograft_admission::tenants::Tenant;
-use lograft_kv::{Access, KeyRange, Privilege, Token, User, UserRef};
+use lograft_kv::{Access, KeyRange, Privilege, Subject, Token, User, UserRef};
 use lograft_os::clock::{date, now_s};
 use lograft_types::{Reason, quote, quote_half, token};
 
+use crate::access::federation::Rejection;
+use crate::access::federation::bearer::{UnverifiedJwt, VerifiedJwt};
 use crate::access::session::Session;
 use crate::{Detail, Error};
 
@@ -25,6 +27,12 @@ pub(crate) enum Principal {
     Token(Arc<str>),
     /// A user who has logged in. The login is in use for as long as a request holds this.
     Session(Arc<Session>),
+    /// A JWT that has yet to be verified. While auth is disabled, none is.
+    UnverifiedJwt(UnverifiedJwt),
+    /// A JWT with a valid signature.
+    Jwt(Arc<VerifiedJwt>),
+    /// A JWT that has failed its verification.
+    Rejected(Arc<Rejection>),
     /// A token that was sent over an insecure connection.
     Insecure,
     /// The credential is unusable, for this reason.
@@ -44,6 +52,8 @@ pub(crate) enum Denial {
     Invalid(&'static str),
     /// This user's token has expired.
     Expired(String, Token),
+    /// A JWT or a sign-in is refused.
+    External(Rejection),
     /// This user lacks a privilege.
     Forbidden(String, Privilege),
     /// The user lacks a permission for a key attached to a lease. The error must not reveal which key.
@@ -74,30 +84,51 @@ impl Principal {
         if !remote.is_private {
             return Self::Insecure;
         }
+        if let Some(jwt) = UnverifiedJwt::new(secret.trim()) {
+            return Self::UnverifiedJwt(jwt);
+        }
         token::digest(secret.trim()).map_or_else(Self::Invalid, |digest| Self::Token(digest.into()))
     }
 
     /// The user that this principal authenticates as.
-    pub(crate) fn user<'a>(&'a self, access: &'a Access) -> Result<&'a str, Denial> {
+    pub(crate) fn user<'a>(&'a self, access: &'a Access) -> Result<Subject<'a>, Denial> {
         match self {
             Self::Anonymous => Err(Denial::NoCredentials),
-            Self::Certificate(name) if access.users.contains_key(&**name) => Ok(name),
+            Self::Certificate(name) if access.users.contains_key(&**name) => Ok((&**name).into()),
             Self::Certificate(_) => Err(Denial::UnknownCertificate),
             Self::Token(digest) => match access.token(digest) {
                 // The state machine has no clock, so expiry is enforced here.
                 Some((user, token)) if token.end_s() <= now_s() => {
                     Err(Denial::Expired(user.to_owned(), token))
                 }
-                Some((user, _)) => Ok(user),
-                None => match access.logins.get(&**digest) {
-                    Some(login) if now_s() < login.expires_s => Ok(&login.user),
-                    Some(_) | None => Err(UNKNOWN_TOKEN),
-                },
+                Some((user, _)) => Ok(user.into()),
+                None => logged_in_user(access, digest),
             },
-            Self::Session(session) if session.is_valid(access) => Ok(&session.user),
+            Self::Session(session) if session.is_valid(access) => Ok(session.user.as_str().into()),
             Self::Session(_) => Err(UNKNOWN_TOKEN),
+            Self::UnverifiedJwt(_) => Err(Denial::External(Rejection::Unverified)),
+            Self::Jwt(jwt) => jwt.user(&access.federation).map(Subject::External).map_err(Denial::External),
+            Self::Rejected(rejection) => Err(Denial::External(Rejection::clone(rejection))),
             Self::Insecure => Err(Denial::Insecure),
             Self::Invalid(why) => Err(Denial::Invalid(why)),
+        }
+    }
+
+    /// When the credential expires, in Unix seconds; `None` if that does not end a stream.
+    pub(crate) fn end_s(&self, access: &Access) -> Option<u64> {
+        match self {
+            Self::Token(digest) => match access.token(digest) {
+                Some((_, token)) => Some(token.end_s()),
+                None => access.sign_ins.get(&**digest).map(|sign_in| sign_in.expires_s),
+            },
+            Self::Jwt(jwt) => Some(jwt.end_s()),
+            Self::Anonymous
+            | Self::Certificate(_)
+            | Self::Session(_)
+            | Self::UnverifiedJwt(_)
+            | Self::Rejected(_)
+            | Self::Insecure
+            | Self::Invalid(_) => None,
         }
     }
 
@@ -113,7 +144,7 @@ impl Principal {
     }
 
     /// The user, if auth is enabled and the principal authenticates.
-    pub(crate) fn known_user<'a>(&'a self, auth: Option<&'a Arc<Access>>) -> Option<&'a str> {
+    pub(crate) fn known_user<'a>(&'a self, auth: Option<&'a Arc<Access>>) -> Option<Subject<'a>> {
         self.user(auth?).ok()
     }
 
@@ -121,15 +152,20 @@ impl Principal {
     /// address.
     pub(crate) fn tenant(&self, auth: Option<&Arc<Access>>, remote: &Remote) -> Tenant {
         self.known_user(auth)
-            .map(Tenant::user)
+            .map(|user| Tenant::user(user.name()))
             .or_else(|| remote.address.map(Tenant::from_address))
             .unwrap_or_default()
     }
 
     /// Returns the user reference to store in a command, so that the state machine can check the credential again when
     /// it applies the command.
-    pub(crate) fn user_ref(&self, access: &Access, user: &str) -> UserRef {
-        let user = user.to_owned();
+    pub(crate) fn user_ref(&self, access: &Access, user: Subject<'_>) -> UserRef {
+        let user = match user {
+            Subject::Local(name) => name.into_owned(),
+            Subject::External(external) => {
+                return UserRef::External { external, version: access.federation.version };
+            }
+        };
         match self {
             Self::Session(session) => UserRef::Password { user, password_id: session.password_id },
             Self::Token(digest) if access.logins.contains_key(&**digest) => {
@@ -137,8 +173,26 @@ impl Principal {
                 UserRef::Password { user, password_id }
             }
             Self::Token(digest) => UserRef::Token { user, token: digest[..token::ID_CHARS].to_owned() },
-            Self::Anonymous | Self::Certificate(_) | Self::Insecure | Self::Invalid(_) => UserRef::User(user),
+            Self::Anonymous
+            | Self::Certificate(_)
+            | Self::UnverifiedJwt(_)
+            | Self::Jwt(_)
+            | Self::Rejected(_)
+            | Self::Insecure
+            | Self::Invalid(_) => UserRef::User(user),
         }
+    }
+}
+
+/// Returns the user of the login or the sign-in whose token has this SHA-256.
+fn logged_in_user<'a>(access: &'a Access, digest: &str) -> Result<Subject<'a>, Denial> {
+    match (access.logins.get(digest), access.sign_ins.get(digest)) {
+        (Some(login), _) if now_s() < login.expires_s => Ok(login.user.as_str().into()),
+        (_, Some(sign_in)) if now_s() < sign_in.expires_s => {
+            Ok(Subject::External(Arc::new(access.federation.user(sign_in.user.clone(), &sign_in.bindings))))
+        }
+        (_, Some(sign_in)) => Err(Denial::External(Rejection::SignInExpired(sign_in.expires_s))),
+        (_, None) => Err(UNKNOWN_TOKEN),
     }
 }
 
@@ -167,6 +221,7 @@ impl From<Denial> for Error {
                 Reason::TokenExpired,
                 format!("the token expired at {}: ask an operator for a new one", date(token.expires_s)),
             ),
+            Denial::External(rejection) => Self::from(&rejection),
             Denial::Forbidden(user, privilege) => {
                 let action = match privilege {
                     Privilege::Read(range) => format!("read {}", describe(&range)),

@@ -1,6 +1,9 @@
 //! The contents of one audit log line. A line never contains a value or a token.
 
-use lograft_kv::{AccessChange, Command, Effect, KeyPermission, KeyRange, Op, Privilege, ROOT, Schema, Txn};
+use lograft_kv::{
+    AccessChange, ClaimRule, Command, Effect, FederationChange, IssuerMetadata, KeyPermission, KeyRange, Op,
+    Privilege, ROOT, Schema, Txn,
+};
 use lograft_types::{ConfiguredMember, MemberChange, is_default};
 use serde::Serialize;
 
@@ -41,6 +44,17 @@ pub(crate) struct AuditEvent {
     /// The permissions that a role was given.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) granted: Vec<Grant>,
+    /// The URL of an issuer, or the name of a binding's issuer.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(super) issuer: String,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) audiences: Vec<String>,
+    /// The claims that an issuer or a binding requires, as `NAME=VALUE`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) claims: Vec<String>,
+    /// The ids of an issuer's keys.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) key_ids: Vec<String>,
     /// The rates of a new rate limit.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) requests_per_s: u64,
@@ -190,6 +204,10 @@ impl AuditEvent {
         self.message.clear();
         self.roles.clear();
         self.granted.clear();
+        self.issuer.clear();
+        self.audiences.clear();
+        self.claims.clear();
+        self.key_ids.clear();
         self.keys.truncate(MAX_REFUSED_KEYS);
         self.ranges.truncate(MAX_REFUSED_KEYS);
         let bounds = self.ranges.iter_mut().flat_map(|(start, end)| std::iter::once(start).chain(end));
@@ -318,7 +336,9 @@ impl AuditEvent {
             AccessChange::AddRootToken { .. } => on("root token", ROOT),
             AccessChange::RemoveToken { user, .. } => on("token remove", user),
             AccessChange::AddUser { name, .. } => on("user add", name),
-            AccessChange::SetPassword { user, .. } => on("user passwd", user),
+            AccessChange::SetPassword { user, .. } | AccessChange::ChangePassword { user, .. } => {
+                on("user passwd", user)
+            }
             AccessChange::GrantRole { user, role } => {
                 Self { roles: vec![role.clone()], ..on("user grant-role", user) }
             }
@@ -341,6 +361,38 @@ impl AuditEvent {
             AccessChange::SetRules(rules) => on("auth rules", rules.name()),
             AccessChange::Logout { .. } => Self { change: "logout", ..Self::default() },
             AccessChange::Login { login, .. } => Self::login(&login.user),
+            AccessChange::Federation(change) => Self::federation_change(change),
+        }
+    }
+
+    pub(crate) fn federation_change(change: &FederationChange) -> Self {
+        let on = |change, target: &str| Self { change, target: Some(target.to_owned()), ..Self::default() };
+        let claims =
+            |rules: &[ClaimRule]| rules.iter().map(|rule| format!("{}={}", rule.name, rule.value)).collect();
+        let key_ids = |metadata: &IssuerMetadata| metadata.keys.iter().map(|key| key.id.clone()).collect();
+        match change {
+            FederationChange::SetIssuer { name, issuer } => Self {
+                issuer: issuer.url.clone(),
+                audiences: issuer.audiences.clone(),
+                claims: claims(&issuer.required_claims),
+                key_ids: key_ids(&issuer.metadata),
+                ..on("issuer set", name)
+            },
+            FederationChange::RemoveIssuer { name } => on("issuer remove", name),
+            FederationChange::SetMetadata { name, metadata, .. } => {
+                Self { key_ids: key_ids(metadata), ..on("issuer keys", name) }
+            }
+            FederationChange::SetBinding { name, binding } => Self {
+                issuer: binding.issuer.clone(),
+                claims: claims(&binding.claims),
+                roles: binding.roles.iter().cloned().collect(),
+                ..on("binding set", name)
+            },
+            FederationChange::RemoveBinding { name } => on("binding remove", name),
+            FederationChange::Block { user } => on("user block", user),
+            FederationChange::Unblock { user } => on("user unblock", user),
+            FederationChange::SignIn { sign_in, .. } => Self::login(&sign_in.user),
+            FederationChange::SignOut { user, .. } => on("logout", user),
         }
     }
 }

@@ -192,8 +192,7 @@ impl Service {
         let mut view = self.view(context, Permission::Read(&range), Consistency::Linearizable).await?;
         let (from, to) = view.period(context, since, to).await?;
         view.narrow(from, to);
-        let plan =
-            Plan { from, to, user: view.user().map(Arc::from), is_single_key, reads_period_only: false };
+        let plan = Plan { from, to, user: view.user().cloned(), is_single_key, reads_period_only: false };
         let check = move |store: &Keys, range: &KeyRange| {
             let schemas: Vec<_> =
                 store.schema_reverts(range, from, to)?.into_iter().map(Step::from).collect();

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use lograft_admission::tenants::PoolPermit;
 use lograft_kv::{
     Access, Effect, KeyRange, Metadata, Privilege, RequestMark, Resources, Retry, Schema, Schemas, Store,
-    Txn, Usage, User,
+    Subject, Txn, Usage, User,
 };
 use lograft_node::Header;
 
@@ -33,7 +33,7 @@ pub(crate) struct View {
     pub(crate) header: Header,
     pub(crate) keys: Keys,
     /// The caller; `None` if the permission needs no authentication.
-    user: Option<String>,
+    user: Option<Subject<'static>>,
     /// The range that a read of the history is about. It begins as that of a [`Permission::Read`], or else as all keys.
     pub(crate) range: KeyRange,
     /// The turn of a [scan](crate::Service::scan).
@@ -50,7 +50,7 @@ impl View {
         header: Header,
         store: Store,
     ) -> Result<Self, Denial> {
-        let user = permission.check(context, store.enabled_access())?.map(str::to_owned);
+        let user = permission.check(context, store.enabled_access())?.map(Subject::into_owned);
         let range =
             if let Permission::Read(range) = permission { range.clone() } else { KeyRange::default() };
         let sees_quotas = matches!(permission, Permission::Observe | Permission::Operate);
@@ -103,8 +103,8 @@ impl View {
         self.work
     }
 
-    pub(crate) fn user(&self) -> Option<&str> {
-        self.user.as_deref()
+    pub(crate) const fn user(&self) -> Option<&Subject<'static>> {
+        self.user.as_ref()
     }
 
     fn has(&self, privilege: &Privilege) -> bool {
@@ -151,7 +151,7 @@ impl View {
     /// All roles, users and tokens, for an operator or a user for whom `is_own` holds.
     pub(crate) fn access(&self, is_own: impl Fn(&str, &User) -> bool) -> Option<&Arc<Access>> {
         let access = self.keys.store.access();
-        let user = self.user().and_then(|name| access.users.get_key_value(name));
+        let user = self.user().and_then(Subject::local).and_then(|name| access.users.get_key_value(name));
         let is_allowed = self.has(&Privilege::Operate) || user.is_some_and(|(name, user)| is_own(name, user));
         is_allowed.then_some(access)
     }

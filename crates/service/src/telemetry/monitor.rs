@@ -104,7 +104,8 @@ impl Service {
             self.record_samples(),
             self.record_events(),
             self.0.traffic.keep_recent(),
-            self.keep_sessions()
+            self.keep_sessions(),
+            self.keep_issuer_keys()
         );
     }
 

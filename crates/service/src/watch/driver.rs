@@ -5,6 +5,7 @@ use std::sync::Arc;
 use lograft_actor::change_feed::{ChangeFeed, Subscription, WakeGroup};
 use lograft_kv::{Change, ChangeBatch, HistoryRead, KeyRange, Watcher};
 use lograft_node::config::limits::KIB;
+use lograft_os::sync::lock;
 use lograft_types::Reason;
 
 use super::{compacted, lagging, size_bytes};
@@ -73,7 +74,11 @@ impl Service {
         let auth = self.0.node.auth();
         let user = self.0.authorizer.authorize_in(context, auth.as_ref(), Permission::Authenticated)?;
         let Some((access, user)) = auth.as_ref().zip(user) else { return Ok(()) };
-        for (name, role) in access.quotas_of(user) {
+        if let Some(external) = user.external() {
+            lock(&self.0.external_watchers)
+                .add(external, |tenant| self.handle().feed().tenant_watches(tenant));
+        }
+        for (name, role) in access.quotas_of(&user) {
             let quota = role.quota.watches;
             if quota > 0 && self.role_watches(access, name) > quota {
                 return Err(Error::over_quota(Reason::TooManyWatches, name, "watches", quota)

@@ -1,6 +1,6 @@
 //! What becomes of a write that the state machine has refused: a precise error, or one more attempt.
 
-use lograft_kv::{Command, Effect, Refusal};
+use lograft_kv::{Command, Effect, Refusal, UserRef};
 use lograft_node::Consistency;
 use lograft_types::Reason;
 
@@ -59,11 +59,18 @@ impl Service {
     /// Repeats a write during which the auth state has changed. The new state either yields a precise error, or allows
     /// this attempt.
     async fn retry(&self, context: &RequestContext, refused: &Command) -> Result<Reply<Effect>, Error> {
-        self.0.node.barrier(context).await?;
         let (_, unsigned) = refused.split_user();
-        let command = self.0.authorizer.authorize_write(context, unsigned.clone()).await?;
+        let reply = loop {
+            self.0.node.barrier(context).await?;
+            let command = self.0.authorizer.authorize_write(context, unsigned.clone()).await?;
+            let reply = self.propose(context, &command).await?;
 
-        let reply = self.propose(context, &command).await?;
+            // Any change of an issuer or a binding refuses the writes in flight of all external users.
+            let is_external = matches!(command, Command::Authenticated(UserRef::External { .. }, _));
+            if !is_external || reply.value != Effect::Refused(Refusal::Unauthenticated) {
+                break reply;
+            }
+        };
         match &reply.value {
             Effect::Refused(refusal @ (Refusal::Unauthenticated | Refusal::Forbidden)) => {
                 Err(self.0.audit.denied(context, refusal.into(), AuditEvent::write(refused, None)))

@@ -1,14 +1,13 @@
 //! Reads and deletes objects in the pod's own namespace, with the pod's service account.
 
+use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{env, fs};
 
 use http_body_util::{BodyExt, Limited};
 use hyper::header::AUTHORIZATION;
 use hyper::{Method, Request, StatusCode};
-use lograft_net::HttpUrl;
-use lograft_net::http::{HttpError, send};
+use lograft_net::http::{HttpError, KUBERNETES_ACCOUNT_DIR as ACCOUNT_DIR, kubernetes_api_server, send};
 use lograft_net::tls::TlsFiles;
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
@@ -25,7 +24,6 @@ pub(super) const JOBS: Kind = ("apis/batch/v1", "jobs");
 pub(super) const PODS: Kind = ("api/v1", "pods");
 pub(super) const STATEFUL_SETS: Kind = ("apis/apps/v1", "statefulsets");
 
-const ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_BODY_BYTES: usize = 4 << 20;
 
@@ -55,9 +53,7 @@ async fn request(method: Method, kind: Kind, name: &str) -> Result<Value, Failur
 }
 
 async fn attempt(method: &Method, (group, plural): Kind, name: &str) -> Result<Value, HttpError> {
-    let host = env::var("KUBERNETES_SERVICE_HOST")?;
-    let host = if host.contains(':') { format!("[{host}]") } else { host };
-    let server = HttpUrl::parse(&format!("https://{host}:{}", env::var("KUBERNETES_SERVICE_PORT")?))?;
+    let server = kubernetes_api_server()?;
     let tls = TlsFiles { cacert: Some(format!("{ACCOUNT_DIR}/ca.crt").into()), ..TlsFiles::default() };
     let namespace = fs::read_to_string(format!("{ACCOUNT_DIR}/namespace"))?;
     let token = fs::read_to_string(format!("{ACCOUNT_DIR}/token"))?;

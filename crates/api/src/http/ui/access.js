@@ -1,8 +1,9 @@
-// Users, roles and tokens, for operators.
+// Users, roles, tokens and issuers, for operators, and a user's own password.
 
 import { get, send } from "./api.js";
 import { h } from "./dom.js";
-import { bytesToKey, count, encode, hex, keyOf, parseDuration, parseKey, showKey } from "./format.js";
+import { count, encode, hex, keyOf, parseDuration, parseKey, showKey } from "./format.js";
+import { randomText } from "./sign-in.js";
 import { badge, button, card, checkbox, command, empty, notice, openDialog, table, time } from "./widgets.js";
 
 const PRIVILEGES = ["operator", "observer", "backup", "lease"];
@@ -109,8 +110,7 @@ function tokenDialog(user, done) {
   if (!isSecureContext) throw new Error("to create a token, open the console over HTTPS or on localhost");
   const [dialog, lifetime] = [openDialog(`New token for ${user}`), field("Expires in", { placeholder: "Never" })];
   const run = async () => {
-    const random = btoa(bytesToKey(crypto.getRandomValues(new Uint8Array(32))));
-    const secret = `lograft_${random.replaceAll("+", "-").replaceAll("/", "_").replace("=", "")}`;
+    const secret = `lograft_${randomText()}`;
     const digest = new Uint8Array(await crypto.subtle.digest("SHA-256", encode(secret)));
     const sha256 = Array.from(digest, (byte) => hex(byte)).join("");
     await change({ add_token: { user, sha256, expires_in_s: parseDuration(lifetime.control.value) / 1000 } });
@@ -120,8 +120,27 @@ function tokenDialog(user, done) {
   dialog.show({ body: [lifetime, h("p.soft", "For example, 12h or 30d.")], actions: [{ label: "Create", run }] });
 }
 
+/** The change ends the user's logins, so `logIn` gets the new password. */
+export function passwordDialog(logIn) {
+  const [old, chosen, repeated] = [
+    field("Old password", { type: "password", autocomplete: "current-password" }),
+    field("New password", { type: "password", autocomplete: "new-password" }),
+    field("Repeat the new password", { type: "password", autocomplete: "new-password" }),
+  ];
+  const run = async () => {
+    const new_password = chosen.control.value;
+    if (new_password !== repeated.control.value) throw new Error("the new passwords differ");
+    await send("POST", "/v1/password", {}, JSON.stringify({ old_password: old.control.value, new_password }));
+    await logIn(new_password);
+  };
+  openDialog("Change your password").show({ body: [old, chosen, repeated], actions: [{ label: "Change", run }] });
+}
+
+const claimList = (claims) => claims.map(({ name, value }) => h("div", h("code.key", `${name}=${value}`)));
+
 export async function accessTables(signal, done) {
-  const { enabled, users, roles, tokens, users_with_password } = await get("/v1/auth", {}, signal);
+  const auth = await get("/v1/auth", {}, signal);
+  const { enabled, users, roles, tokens, users_with_password, issuers = [], bindings = [], blocked_users = [] } = auth;
   const offer = (label, what, open) => button(label, open, { class: "small quiet", "aria-label": `${label} ${what}` });
   const removal = (label, what, body) =>
     offer(label, what, () =>
@@ -156,6 +175,21 @@ export async function accessTables(signal, done) {
     expires_s ? time(expires_s * 1000) : "Never",
     removal("Revoke", `the token ${sha256.slice(0, 12)}`, { remove_token: { sha256 } }),
   ];
+  const issuer = (one) => [
+    one.name,
+    one.url,
+    [...one.audiences, ...(one.client_id ? [`${one.client_id} (sign-in)`] : [])].join(", ") || "–",
+    one.required_claims.length ? claimList(one.required_claims) : "–",
+    removal("Remove", `the issuer ${one.name} and its bindings`, { remove_issuer: one.name }),
+  ];
+  const binding = (one) => [
+    one.name,
+    one.issuer,
+    claimList(one.claims),
+    one.roles.join(", ") || "–",
+    removal("Remove", `the binding ${one.name}`, { remove_binding: one.name }),
+  ];
+  const blocked = (name) => [name, offer("Unblock", name, () => change({ unblock_user: name }).then(done))];
   const section = (title, columns, rows, ...tools) => {
     const keyed = rows.map(([key, ...cells]) => ({ key, cells: [h("strong", key), ...cells] }));
     const list = table(`List of ${title.toLowerCase()}`, [...columns, ">Actions"], keyed);
@@ -168,5 +202,8 @@ export async function accessTables(signal, done) {
     section("Users", ["Name", "Roles", "Password", ">Tokens"], users.map(user), state, newUser),
     section("Roles", ["Name", "Permissions"], roles.map(role), newRole),
     section("Tokens", ["ID", "User", "Created", "Expires"], tokens.map(token)),
-  ];
+    issuers.length && section("Issuers", ["Name", "URL", "Audiences", "Required claims"], issuers.map(issuer)),
+    issuers.length && section("Bindings", ["Name", "Issuer", "Claims", "Roles"], bindings.map(binding)),
+    blocked_users.length && section("Blocked users", ["Name"], blocked_users.map(blocked)),
+  ].filter(Boolean);
 }

@@ -4,6 +4,7 @@
 // once `signal` is aborted. It may return `update(route)`, to be kept when only its key or parameters change, and
 // `isDirty()`, to ask before unsaved work is left.
 
+import { passwordDialog } from "./access.js";
 import { ApiError, checkQuorum, get, hasQuorum, href, poll, polling, send, token } from "./api.js";
 import { clusterView } from "./cluster.js";
 import { h, icon, patch } from "./dom.js";
@@ -13,6 +14,7 @@ import { keysView } from "./keys.js";
 import { locksView } from "./locks.js";
 import { overviewView } from "./overview.js";
 import { onCluster, session, setCluster, statuses, verdict } from "./session.js";
+import { finishSignIn, providerButtons, TERMINAL_HASH, terminalCard } from "./sign-in.js";
 import { trafficView } from "./traffic.js";
 import { button, confirmDiscard, empty, failed, heading, loading, notice, toast, updateTimes } from "./widgets.js";
 
@@ -20,6 +22,8 @@ const HEARTBEAT_MS = 1000;
 const CLUSTER_POLL_MS = 1000;
 /** The page is greyed out after this long without an answer. */
 const STALE_MS = 3000;
+/** In the tab's storage while the user has logged in with a password. */
+const HAS_PASSWORD = "lograft-has-password";
 
 const VIEWS = [
   { name: "overview", title: "Overview", open: overviewView, allows: (me) => me.permissions.observer },
@@ -49,6 +53,8 @@ let current = null;
 let answeredAt = performance.now();
 let visibleAt = performance.now();
 let connectionError = null;
+/** The result of the visit to a provider from which the browser has just returned. */
+const returned = await finishSignIn();
 
 function parseRoute() {
   const [, name = "", path = "", query = ""] = /^#\/([^/?]*)\/?([^?]*)\??(.*)$/.exec(location.hash) ?? [];
@@ -155,6 +161,9 @@ function setUser(me) {
   patch(
     byId("account"),
     h("div", h("strong", me.user || "Auth is disabled"), h("small", `Connected to ${me.node}`)),
+    me.user &&
+      sessionStorage.getItem(HAS_PASSWORD) &&
+      button("Change password…", () => passwordDialog((password) => logIn(me.user, password)), { class: "small" }),
     me.user && token.get() && button("Sign out", leave, { id: "sign-out", class: "small" }),
   );
   if (current) drawNav();
@@ -169,6 +178,7 @@ function showSignIn(problem) {
   for (const id of ["nav", "account", "health", "toasts"]) byId(id).replaceChildren();
   document.body.classList.add("signed-out");
   setCluster(null);
+  sessionStorage.removeItem(HAS_PASSWORD);
   const user = h("input", { id: "user", autocomplete: "username", autocapitalize: "none", spellcheck: false });
   const input = h("input", { id: "token", type: "password", autocomplete: "current-password", required: true });
   const messages = h("div", { role: "alert" }, problem && notice("error", problem));
@@ -180,13 +190,23 @@ function showSignIn(problem) {
       patch(messages, notice("error", verdict + sentence(error.message)));
     });
   };
+  const [providers, submit] = [h("div.contents"), h("button.button.primary", "Sign in")];
+  // Without an answer, the form still works, and its own request reports the problem.
+  providerButtons().then(
+    (buttons) => {
+      providers.append(...buttons);
+      submit.classList.toggle("primary", !buttons.length);
+    },
+    () => {},
+  );
   // Without TLS, the token would cross the network in the clear before the node could reject it.
   const fields = isSecureContext
     ? [
+        providers,
         h("label.field", "User (not needed with a token)", user),
         h("label.field", "Password or token", input),
         messages,
-        h("button.button.primary", "Sign in"),
+        submit,
       ]
     : notice("warning", "To sign in, open the console over HTTPS or on localhost.");
   const hint = h("p.soft", "An operator creates a token with ", h("code", "lograft token new USER"), ".");
@@ -196,7 +216,9 @@ function showSignIn(problem) {
 }
 
 async function logIn(user, password) {
-  await signIn((await send("POST", "/v1/login", {}, JSON.stringify({ user, password }))).token);
+  const login = await send("POST", "/v1/login", {}, JSON.stringify({ user, password }));
+  sessionStorage.setItem(HAS_PASSWORD, "true");
+  await signIn(login.token);
 }
 
 async function signIn(secret) {
@@ -250,14 +272,14 @@ async function heartbeat() {
     (found) => [found],
     (failure) => [null, failure],
   );
-  if (sent !== token.get()) return;
+  if (sent !== token.get() || polling.isPaused) return;
   if (me) {
     const isFirst = !session.me;
     setUser(me);
     if (isFirst) refreshCluster();
   } else if (error.status === 401) {
     token.clear();
-    showSignIn(sent && `Your token is no longer valid. ${sentence(error.message)}`);
+    showSignIn(sent ? `Your token is no longer valid. ${sentence(error.message)}` : returned.problem);
   } else {
     connectionError = error;
   }
@@ -268,6 +290,13 @@ async function pollCluster() {
   if (!polling.isPaused) setCluster(cluster);
 }
 
+if (location.hash === TERMINAL_HASH) {
+  polling.isPaused = root.hidden = true;
+  document.body.classList.add("signed-out");
+  byId("sign-in").replaceChildren(terminalCard(returned));
+  byId("sign-in").hidden = false;
+} else if (returned.secret) token.set(returned.secret);
+
 root.append(loading());
 poll(forever, HEARTBEAT_MS, heartbeat, () => {});
 poll(forever, HEARTBEAT_MS, checkQuorum, () => {});
@@ -276,6 +305,8 @@ onCluster(forever, drawHealth);
 setInterval(drawHealth, 250);
 setInterval(updateTimes, 1000);
 byId("skip").onclick = () => root.focus();
-addEventListener("hashchange", navigate);
+addEventListener("hashchange", ({ oldURL, newURL }) =>
+  [oldURL, newURL].some((url) => url.endsWith(TERMINAL_HASH)) ? location.reload() : navigate(),
+);
 addEventListener("beforeunload", (event) => current?.isDirty?.() && event.preventDefault());
 document.addEventListener("visibilitychange", () => (visibleAt = performance.now()));

@@ -1,11 +1,9 @@
 //! Decides what an undo does with each key and schema, and how much fits into one transaction.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use lograft_kv::{
     Attachment, Compacted, Compare, CompareTarget, DeleteCause, KeyDiff, KeyRange, Op, Operand, Ordering,
-    Privilege, Replaced, SchemaChange, SchemaRevert, StoredValue, Txn, Usage, Version,
+    Privilege, Replaced, SchemaChange, SchemaRevert, StoredValue, Subject, Txn, Usage, Version,
 };
 use lograft_node::config::limits::MIB;
 use lograft_types::lock_key::lock_name;
@@ -31,7 +29,7 @@ const SCHEMA_BYTES: usize = 1024;
 pub(super) struct Plan {
     pub(super) from: Revision,
     pub(super) to: Revision,
-    pub(super) user: Option<Arc<str>>,
+    pub(super) user: Option<Subject<'static>>,
     /// Whether the request names one key. Otherwise the keys of granted leases, such as locks, are left to their holders.
     pub(super) is_single_key: bool,
     /// Whether the history has gaps after the period, so that only the period's own records are read.
@@ -167,7 +165,7 @@ impl Plan {
     /// Whether the lease of a version that was written at `mod_revision` no longer exists for the user. A lease with
     /// the same id that was granted since is another lease.
     pub(super) fn is_expired(&self, store: &Keys, lease: LeaseId, mod_revision: Revision) -> bool {
-        let found = store.lease_for(self.user.as_deref(), lease);
+        let found = store.lease_for(self.user.as_ref(), lease);
         lease != LeaseId::NONE && found.is_none_or(|found| found.granted_revision >= mod_revision)
     }
 
@@ -185,7 +183,7 @@ impl Plan {
             summary.is_split |= !size.add(step, ATOMIC);
         }
 
-        let auth = store.enabled_access().zip(self.user.as_deref());
+        let auth = store.enabled_access().zip(self.user.as_ref());
         let may_write =
             |range: KeyRange| auth.is_none_or(|(access, user)| access.has(user, &Privilege::Write(range)));
         let may_write_all = may_write(range.clone());

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use lograft_kv::{
     Access, ChangeBatch, ChangePosition, Compacted, Compare, DeleteCause, HistoryRead, HistoryStatus,
     KeyDiff, KeyRange, Lease, Op, Page, PastChange, PastSchemaChange, RangeCount, Replaced, Schema,
-    SchemaRevert, Selection, Store, StoredValue, TreeEntry, Txn, Usage, Watcher, containing, joined,
+    SchemaRevert, Selection, Store, StoredValue, Subject, TreeEntry, Txn, Usage, Watcher, containing, joined,
 };
 use lograft_types::level::Feature;
 use lograft_types::{LeaseId, Revision};
@@ -114,7 +114,7 @@ impl Keys {
     }
 
     /// Like [`Self::lease`], if `user` may attach keys to it.
-    pub(crate) fn lease_for(&self, user: Option<&str>, id: LeaseId) -> Option<LeaseTerms> {
+    pub(crate) fn lease_for(&self, user: Option<&Subject<'_>>, id: LeaseId) -> Option<LeaseTerms> {
         self.store.lease_for(user, id).map(LeaseTerms::from)
     }
 }

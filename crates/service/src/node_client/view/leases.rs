@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use lograft_kv::{KeyRange, Label, Lease, LockCandidate, Metadata, PermissionRules, Store, owner_id};
+use lograft_kv::{
+    KeyRange, Label, Lease, LockCandidate, Metadata, PermissionRules, Store, Subject, owner_id,
+};
 use lograft_types::{LeaseId, Revision};
 
 use crate::LeaseInfo;
@@ -17,11 +19,11 @@ const KEY_TTL_NAME: &str = "key TTL";
 pub(crate) struct Leases<'a> {
     store: &'a Store,
     /// `None` if auth is disabled.
-    user: Option<&'a str>,
+    user: Option<&'a Subject<'a>>,
 }
 
 impl<'a> Leases<'a> {
-    pub(super) const fn new(store: &'a Store, user: Option<&'a str>) -> Self {
+    pub(super) const fn new(store: &'a Store, user: Option<&'a Subject<'a>>) -> Self {
         Self { store, user }
     }
 
@@ -33,7 +35,7 @@ impl<'a> Leases<'a> {
     /// The number of all granted leases, and of the caller's.
     pub(crate) fn granted(self) -> (usize, usize) {
         let all = self.store.granted_leases();
-        (all, self.user.map_or(all, |user| self.store.leases_granted_to(user)))
+        (all, self.user.map_or(all, |user| self.store.leases_granted_to(user.name())))
     }
 
     pub(crate) fn exists(self, id: LeaseId) -> bool {
@@ -115,7 +117,7 @@ impl<'a> Leases<'a> {
         let Self { store, user } = self;
         let owners: BTreeMap<_, _> = store.access().users.keys().map(|name| (owner_id(name), name)).collect();
         let sees_all = user.is_none_or(|user| store.access().is_operator(user));
-        let own = user.map(owner_id);
+        let own = user.map(|user| owner_id(user.name()));
         move |id, lease| {
             let is_open = sees_all || lease.owner == 0 || Some(lease.owner) == own;
             let label = if lease.is_key_ttl {
@@ -125,10 +127,12 @@ impl<'a> Leases<'a> {
             } else {
                 None
             };
+            let owner =
+                lease.external.as_ref().map(|user| &user.name).or_else(|| owners.get(&lease.owner).copied());
             LeaseInfo {
                 id,
                 ttl_ms: lease.ttl_ms,
-                owner: owners.get(&lease.owner).filter(|_| is_open).map(ToString::to_string),
+                owner: owner.filter(|_| is_open).cloned(),
                 label,
                 keys: (sees_all || Some(lease.owner) == own).then(|| store.count_attached(id)),
             }
