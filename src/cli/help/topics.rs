@@ -36,6 +36,7 @@ static PAGES: &[(&str, &str)] = &[
     page!("guide", "kubernetes"),
     page!("guide", "tls"),
     page!("guide", "authentication"),
+    page!("guide", "single-sign-on"),
     ("security", include_str!("../../../SECURITY.md")),
     page!("guide", "backup-and-restore"),
     page!("guide", "continuous-backup"),
