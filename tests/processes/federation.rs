@@ -83,6 +83,10 @@ impl Lab {
         self.try_admin(line).await.unwrap_or_else(|errors| panic!("{line}: {errors}"))
     }
 
+    async fn wait_for_start(&self) {
+        until("the node serves", async || self.try_admin("get ready").await.is_ok()).await;
+    }
+
     fn options(&self) -> Options {
         Options { endpoints: self.cluster.endpoints(), command_timeout: TIMEOUT, ..Options::default() }
     }
@@ -139,6 +143,8 @@ async fn a_jwt_is_a_bearer_token_in_every_api_and_its_name_is_recorded() {
     let (_, login) = lab.cluster.nodes[0].http("POST", "/v3/auth/authenticate", &login).await;
     assert!(login.contains(&token), "a client of etcd gives it as its password: {login}");
 
+    let expired = json!({"user": "any", "password": lab.provider.token(json!({"exp": 1}))}).to_string();
+    assert!(lab.cluster.nodes[0].http("POST", "/v1/login", &expired).await.1.contains("TOKEN_EXPIRED"));
     Lab::assert_refused(lab.run_as(&token, "set other 1").await, r#""ci:job" lacks permission"#);
     Lab::assert_refused(lab.run_as(&token, "issuer list").await, "lacks permission");
     assert_eq!(lab.admin("history --prefix app/").await.matches("ci:job").count(), 3);
@@ -351,7 +357,10 @@ async fn unsafe_and_mistaken_settings_are_refused() {
         ("issuer set new http://issuer.invalid --audience a".to_owned(), "only https://"),
         (github.clone(), "all of its customers"),
         (format!("{github} --require ref=refs/heads/main"), "all of its customers"),
-        (format!("issuer set new https://gitlab.com {given}"), "all of its customers"),
+        (
+            format!("issuer set new https://gitlab.com {given} --require groups_direct=acme"),
+            "all of its customers",
+        ),
         (format!("{google} --require email=*@example.com"), "all of its customers"),
         (format!("{github} --require repository_owner=*"), "a * may only"),
         ("binding set new --issuer ci --role app --claim sub=job*".to_owned(), "a * may only"),
@@ -391,4 +400,46 @@ async fn an_external_operator_does_not_count_against_a_lockout() {
     lab.admin("auth enable").await;
     client.set("app/a", "1").await.unwrap();
     in_time("the change", watch.next()).await.unwrap().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_claim_that_is_named_twice_needs_both_values() {
+    let lab = Lab::start(1).await;
+    lab.admin("binding set jobs --issuer ci --claim groups=a --claim groups=b --role app").await;
+    for (groups, is_bound) in [(&["a"][..], false), (&["b"], false), (&["b", "a"], true)] {
+        assert_eq!(lab.user(&lab.provider.token(json!({"groups": groups}))).await.is_ok(), is_bound);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_blocked_user_does_not_enter_through_another_name_of_the_issuer() {
+    let lab = Lab::start(1).await;
+    lab.admin(&format!("issuer set twin {} --audience {AUDIENCE}", lab.provider.url)).await;
+    lab.admin("binding set twin --issuer twin --claim sub=job --role app").await;
+    let token = lab.provider.token(json!({}));
+    for name in ["ci:job", "twin:job"] {
+        lab.admin(&format!("user block {name}")).await;
+        Lab::assert_refused(lab.user(&token).await, "blocked");
+        lab.admin(&format!("user unblock {name}")).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lock_outlasts_a_late_rotation() {
+    let lab = Lab::start(1).await;
+    let short_lived = lab.provider.token(json!({"exp": now_s() + 10 - SKEW_S}));
+    let token_source = Some(TokenSource::file(lab.write("token", &short_lived)).unwrap());
+    let client = Client::from(RawClient::new(&Options { token_source, ..lab.options() }).unwrap());
+    let lock = client.lock("app/lock").ttl(Duration::from_secs(600)).await.unwrap();
+
+    // The lock's watch ends, and then it reads its key again and again.
+    let denials = async || {
+        let (_, metrics) = lab.http(0, &lab.cluster.root_token, Request::new("GET", "/metrics")).await;
+        let mut lines = metrics.as_str().unwrap().lines();
+        lines.find_map(|line| line.strip_prefix("lograft_denials_total ")?.parse::<u64>().ok()).unwrap()
+    };
+    until("several reads are denied", async || denials().await > 10 || !lock.is_held()).await;
+    assert!(lock.is_held());
+    lab.write("token", &lab.provider.token(json!({})));
+    lock.unlock().await.unwrap();
 }

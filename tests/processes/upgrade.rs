@@ -37,7 +37,8 @@ async fn issuers_wait_for_the_end_of_an_upgrade() {
     let cluster = start_upgraded("1h").await;
     let issuer = super::federation::provider::Provider::start().await;
     let set = || admin(&cluster.nodes[0], &["issuer", "set", "ci", &issuer.url, "--audience", "lograft"]);
-    assert!(set().unwrap_err().contains("the upgrade is not finalized"));
+    let refusal = set().unwrap_err();
+    assert!(refusal.contains("not finalized"), "{refusal}");
     admin(&cluster.nodes[0], &["upgrade", "--finalize"]).unwrap();
     until("the issuer is accepted", async || set().is_ok()).await;
 }

@@ -50,6 +50,7 @@ use lograft_kv::Store;
 use lograft_node::Encoded;
 use lograft_node::space::buffer_sizes::BufferSizes;
 use lograft_node::{Header, Limits, Tuning};
+use lograft_runtime::rate_limited_log::RateLimitedLog;
 pub use lograft_storage::incidents::Incident;
 pub use lograft_types::api_settings::ApiSettings;
 pub use lograft_types::{MAX_QUOTED_BYTES, Reason, quote};
@@ -129,6 +130,8 @@ struct Parts {
     fetches: federation::keys::Fetches,
     /// The slots for the codes of sign-ins that are being exchanged.
     exchanges: Arc<Pool>,
+    failed_exchanges: RateLimitedLog,
+    signature_checks: Arc<Pool>,
     external_watchers: Mutex<federation::watchers::ExternalWatchers>,
     /// See [`Environment::kubernetes_audience`].
     kubernetes_audience: Option<Arc<str>>,
@@ -227,6 +230,8 @@ impl Service {
             jwts: Mutex::default(),
             fetches: federation::keys::Fetches::default(),
             exchanges: Pool::new(federation::sign_in::EXCHANGES_PER_ADDRESS),
+            failed_exchanges: RateLimitedLog::default(),
+            signature_checks: Pool::new(federation::bearer::CHECKS_PER_ADDRESS),
             external_watchers: Mutex::default(),
             token_removal: tokio::sync::Mutex::default(),
             campaigns_end: tokio::sync::watch::Sender::default(),

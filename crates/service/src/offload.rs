@@ -22,9 +22,6 @@ use crate::{Error, RequestContext};
 /// Work on up to this many bytes runs inline, because handing it to another thread costs more than it saves.
 const LARGE_BYTES: usize = 64 << 10;
 
-/// The cost to state for work that a flood of small requests must not do on the request threads.
-pub(crate) const ALWAYS_OFFLOADED_BYTES: usize = LARGE_BYTES + 1;
-
 /// The CPU cost of scanning one key. Costs are expressed as the number of bytes that take equally long to process.
 pub(crate) const KEY_BYTES: usize = 64;
 
@@ -104,6 +101,15 @@ fn search_job(context: &RequestContext, job: Job) -> BoxFuture<'_, Result<JobOut
         let overloaded = || Error::overloaded("the quota of concurrent scans per user", JOBS_PER_TENANT);
         Ok(Slot(slot.ok_or_else(overloaded)?).run_job(job).await)
     })
+}
+
+/// Runs short work of an unauthenticated client at low priority. It takes a `turn` of its own kind, and so none of the
+/// slots for which users wait.
+pub(crate) async fn run_aside<T: Send + 'static>(
+    turn: PoolPermit,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> T {
+    if is_simulated() { work() } else { Slot(turn).run(work).await }
 }
 
 /// Whether work of this cost runs on another thread. Always false in simulation, which has no extra threads.

@@ -144,7 +144,8 @@ reasons! {
     LeaderChanged = "LEADER_CHANGED",
     /// The node is behind the leader, or cannot confirm that it is up to date.
     NodeLagging = "NODE_LAGGING",
-    /// The node cannot verify a JWT or a sign-in now, because it lacks the issuer's present keys or cannot reach it.
+    /// The node cannot verify a JWT or a sign-in now, because it cannot reach the issuer, lacks its present keys, or
+    /// has a clock that is behind.
     IssuerUnavailable = "ISSUER_UNAVAILABLE",
     /// The write was submitted, but its result did not arrive.
     OutcomeUnknown = "OUTCOME_UNKNOWN",

@@ -26,7 +26,7 @@ pub fn login(args: &ClientArgs) -> Result<(), Failure> {
     }
 
     let console = format!("{}/ui/#/login", args.endpoints.urls()[0]);
-    print_stderr(&format!("Open the web console at this address, and sign in:\n\n    {console}\n"));
+    print_stderr(&format!("open this address in a browser, and sign in: {console}"));
     let code = password::secret("Paste the code: ")?;
     let code = code.trim();
     token::digest(code)

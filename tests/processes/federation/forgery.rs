@@ -45,6 +45,9 @@ async fn every_asymmetric_algorithm_works_and_a_key_has_only_its_own() {
 async fn no_forged_or_misused_token_is_accepted() {
     let lab = Lab::start(1).await;
     let provider = &lab.provider;
+    // With fetched keys, each invalid signature would wait for the next fetch.
+    lab.write("keys", &json!({"keys": [provider.key.jwk]}).to_string());
+    lab.admin(&format!("issuer set ci {} --audience {AUDIENCE} --jwks-file keys", provider.url)).await;
     let claims = provider.claims(json!({}));
     let valid = provider.token(json!({}));
     let unsigned = |header: Value| format!("{}.{}", encode(header.to_string()), encode(&claims));
@@ -101,8 +104,6 @@ async fn no_forged_or_misused_token_is_accepted() {
         (provider.token(json!({"exp": "never"})), "`exp`"),
         (provider.token(json!({"exp": now_s() - SKEW_S})), "TOKEN_EXPIRED"),
         (provider.token(json!({"exp": -1})), "TOKEN_EXPIRED"),
-        (provider.token(json!({"nbf": now_s() + 1000})), "not valid before"),
-        (provider.token(json!({"nbf": u64::MAX})), "not valid before"),
         (provider.token(json!({"large": "x".repeat(10_800)})), "14 KiB"),
         (valid[..valid.len() - 4].to_owned(), "truncated"),
         (valid[..40].to_owned(), "whole"),
@@ -112,6 +113,12 @@ async fn no_forged_or_misused_token_is_accepted() {
         Lab::assert_refused(refusal, why);
     }
     assert_eq!(stranger.state().paths, [""; 0]);
+    // The clock of this node may be wrong, so the client must keep what it has, and retry.
+    for start_s in [now_s() + 1000, u64::MAX] {
+        let (status, body) =
+            lab.http(0, &provider.token(json!({"nbf": start_s})), Request::new("GET", "/v1/whoami")).await;
+        assert!(status == 503 && body.to_string().contains("not valid before"), "{body}");
+    }
 
     for changes in [
         json!({"aud": ["other", AUDIENCE], "nbf": now_s() + SKEW_S - 1, "exp": u64::MAX}),

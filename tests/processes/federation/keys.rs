@@ -51,6 +51,7 @@ async fn known_keys_outlast_an_outage_a_restart_and_a_restore() {
             lab.admin(&format!("restore backup.db {flags}")).await;
         }
         lab.cluster.nodes[0].start();
+        lab.wait_for_start().await;
         lab.client(&token).set("app/a", "1").await.unwrap();
         assert!(lab.run_as(&token, "lease list -w json").await.unwrap().contains(r#""owner":"ci:job""#));
     }
@@ -76,6 +77,14 @@ async fn known_keys_outlast_an_outage_a_restart_and_a_restore() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unknown_key_ids_do_not_flood_the_issuer() {
     let lab = Lab::start(1).await;
+    let stranger = Provider::start().await;
+    let header = json!({"kid": "own", "jku": format!("{}/keys", stranger.url), "x5u": stranger.url});
+    Lab::assert_refused(
+        lab.user(&stranger.key.sign(header, lab.provider.claims(json!({})))).await,
+        "not signed",
+    );
+    assert_eq!(stranger.state().paths, [""; 0], "the node has fetched what a token points to");
+
     let (begun, before) = (Instant::now(), lab.provider.fetches());
     let floods = (0..8).map(async |task| {
         for number in 0..25 {
@@ -149,7 +158,7 @@ async fn an_issuer_is_reached_through_a_proxy_and_only_with_its_ca() {
     let mut behind_proxy = command();
     behind_proxy.args(node.arguments()).env("HTTPS_PROXY", proxy).env("NO_PROXY", "other.invalid");
     node.start_as(behind_proxy);
-    lab.client(&lab.provider.token(json!({}))).get("app/a").await.unwrap();
+    lab.wait_for_start().await;
 
     let set = format!("issuer set ci {} --audience {AUDIENCE} --ca-file ca", provider.url);
     lab.write("ca", &other.cert.pem());
@@ -168,4 +177,33 @@ async fn an_issuer_is_reached_through_a_proxy_and_only_with_its_ca() {
     lab.admin(&set).await;
     lab.user(&provider.token(json!({}))).await.unwrap();
     assert!(tunnels.load(Ordering::Relaxed) >= 2);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_issuer_can_replace_a_key_under_its_id_and_withdraw_all() {
+    let lab = Lab::start(1).await;
+    let key = Key::new("first", "ES256");
+    lab.provider.state().keys = vec![key.jwk.clone()];
+    lab.provider.state().discovery["jwks_uri"] = format!("{}/policies?p=keys", lab.provider.url).into();
+    let token = key.sign(json!({}), lab.provider.claims(json!({})));
+    lab.user(&token).await.unwrap();
+
+    lab.provider.state().keys.clear();
+    let other = lab.provider.token(json!({}));
+    until("the last key is withdrawn", async || {
+        lab.http(0, &other, Request::new("GET", "/v1/whoami")).await;
+        lab.http(0, &token, Request::new("GET", "/v1/whoami")).await.0 != 200
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_way_to_an_issuer_is_not_accepted_unchecked() {
+    let lab = Lab::start(1).await;
+    lab.provider.state().is_down = true;
+    lab.admin("cert ca --dir certs").await;
+    for flags in ["--ca-file certs/ca.crt", "--client-id console"] {
+        let set = format!("issuer set ci {} --audience {AUDIENCE} {flags}", lab.provider.url);
+        Lab::assert_refused(lab.try_admin(&set).await, "HTTP status 503");
+    }
 }

@@ -59,6 +59,7 @@ async fn a_sign_in_is_valid_on_every_member_and_needs_its_own_id_token() {
     let exchange = lab.provider.state().exchange.clone();
     assert_eq!([&exchange["code_verifier"], &exchange["redirect_uri"]], [VERIFIER, "http://a/ui/?b&c"]);
     assert_eq!(exchange["authorization"], "Basic Y29uc29sZTphJTIwc2VjcmV0");
+    assert!(!exchange.contains_key("client_id"));
     let shown = lab.admin("auth show -w json").await;
     assert!(![shown, providers, lab.audit()].concat().contains("a secret"));
 
@@ -71,10 +72,11 @@ async fn a_sign_in_is_valid_on_every_member_and_needs_its_own_id_token() {
         (signed(json!({"iss": "https://other.example"})), "not trusted"),
         (signed(json!({"exp": 1})), "expired"),
         (signed(json!({"groups": ["all"]})), "matches no binding"),
-        (Key::new("first", "ES256").sign(json!({}), lab.id_claims(json!({}))), "signature"),
     ] {
         Lab::assert_refused(lab.sign_in(id_token).await, why);
     }
+    let forged = Key::new("first", "ES256").sign(json!({}), lab.id_claims(json!({})));
+    Lab::assert_refused(lab.sign_in(forged).await, "sign");
     // An ID token passes through logs and other programs, and is not a bearer token.
     Lab::assert_refused(lab.user(&signed(json!({}))).await, "audience");
 }
@@ -87,6 +89,7 @@ async fn an_operator_can_end_a_sign_in_in_every_way() {
     for (withdrawal, restoration) in [
         ("token revoke ID", vec![]),
         ("user block corp:ann@example.com", vec!["user unblock corp:ann@example.com"]),
+        ("user block corp:17", vec!["user unblock corp:17"]),
         ("binding remove dev", vec![binding]),
         (&format!("{binding} --claim team=a"), vec![binding]),
         (&format!("{issuer} --require team=a"), vec![&issuer]),
@@ -152,4 +155,36 @@ async fn a_user_changes_their_own_password_given_the_old_one() {
     as_ann("whoami", "new").await.unwrap();
     Lab::assert_refused(as_ann("whoami", "old").await, "wrong user name or password");
     assert!(lab.audit().contains(r#""user":"ann","change":"user passwd""#));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_userinfo_completes_an_id_token_but_cannot_make_it_valid() {
+    let lab = Lab::with_sign_in(1).await;
+    lab.provider.state().userinfo = serde_json::from_str(&lab.id_claims(json!({}))).unwrap();
+    let without = |claims| lab.provider.key.sign(json!({}), lab.id_claims(claims));
+    let token = lab.sign_in(without(json!({"groups": null, "email_verified": null}))).await.unwrap();
+    assert_eq!(lab.user(&token).await.unwrap(), "corp:ann@example.com");
+    Lab::assert_refused(lab.sign_in(without(json!({"nonce": null}))).await, "another sign-in");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_binding_that_moves_to_another_issuer_leaves_its_people() {
+    let lab = Lab::with_sign_in(1).await;
+    let token = lab.sign_in_ann().await;
+    lab.admin("binding set dev --issuer ci --claim groups=dev --role app").await;
+    Lab::assert_refused(lab.user(&token).await, "unknown token");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_logout_that_has_not_reached_the_cluster_fails_and_can_be_repeated() {
+    let mut lab = Lab::with_sign_in(1).await;
+    let token = lab.sign_in_ann().await;
+    lab.run("login", &[], &token).await.unwrap();
+    lab.cluster.nodes[0].kill();
+    lab.run("logout --command-timeout 1s", &[], "").await.unwrap_err();
+
+    lab.cluster.nodes[0].start();
+    lab.wait_for_start().await;
+    lab.admin("logout").await;
+    Lab::assert_refused(lab.user(&token).await, "unknown token");
 }

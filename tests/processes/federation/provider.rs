@@ -96,6 +96,7 @@ fn rsa(padding: &'static dyn signature::RsaEncoding) -> (Value, Signer) {
 pub(crate) struct State {
     pub(crate) discovery: Value,
     pub(crate) keys: Vec<Value>,
+    pub(crate) userinfo: Value,
     pub(crate) is_down: bool,
     /// The ID token of each unused code.
     pub(crate) codes: BTreeMap<String, String>,
@@ -127,10 +128,12 @@ impl Provider {
             "jwks_uri": format!("{url}/keys"),
             "authorization_endpoint": format!("{url}/authorize"),
             "token_endpoint": format!("{url}/token"),
+            "userinfo_endpoint": format!("{url}/userinfo"),
         });
         let state = Arc::new(Mutex::new(State {
             discovery,
             keys: vec![key.jwk.clone()],
+            userinfo: json!({}),
             is_down: false,
             codes: BTreeMap::new(),
             paths: Vec::new(),
@@ -186,6 +189,8 @@ async fn respond(state: Arc<Mutex<State>>, request: Request) -> (StatusCode, Str
         _ if state.is_down => return (StatusCode::SERVICE_UNAVAILABLE, String::new()),
         "/realm/.well-known/openid-configuration" => state.discovery.clone(),
         "/realm/keys" => json!({"keys": state.keys}),
+        "/realm/policies" if head.uri.query() == Some("p=keys") => json!({"keys": state.keys}),
+        "/realm/userinfo" if head.headers["authorization"] == "Bearer access" => state.userinfo.clone(),
         "/realm/token" => {
             let form: Uri = format!("/?{}", str::from_utf8(&body).unwrap()).parse().unwrap();
             state.exchange = Query::try_from_uri(&form).unwrap().0;
@@ -194,7 +199,7 @@ async fn respond(state: Arc<Mutex<State>>, request: Request) -> (StatusCode, Str
             }
             let code = state.exchange["code"].clone();
             match state.codes.remove(&code) {
-                Some(id_token) => json!({"id_token": id_token}),
+                Some(id_token) => json!({"id_token": id_token, "access_token": "access"}),
                 None => return (StatusCode::BAD_REQUEST, json!({"error": "invalid_grant"}).to_string()),
             }
         }

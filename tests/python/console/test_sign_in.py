@@ -69,7 +69,7 @@ def test_a_person_signs_in_to_the_command_line(page, cluster, corp, tmp_path):
     options = {"env": dict(os.environ, XDG_STATE_HOME=str(tmp_path)), "text": True}
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
     with subprocess.Popen(cluster.command("login"), **pipes, **options) as login:
-        page.browser.get(next(line.strip() for line in login.stderr if "/ui/" in line))
+        page.browser.get(next(line.split()[-1] for line in login.stderr if "/ui/" in line))
         visit_provider(page, "ann")
         code = page.find("#sign-in code").text
         page.review("sign-in-terminal")

@@ -32,7 +32,7 @@ pub struct Federation {
     pub issuers: BTreeMap<String, Issuer>,
     /// The bindings by name.
     pub bindings: BTreeMap<String, Binding>,
-    /// The names of the external users who are refused whatever they match.
+    /// The names of the external users who are refused whatever they match. The case of ASCII letters is ignored.
     pub blocked: BTreeSet<String>,
 }
 
@@ -79,6 +79,8 @@ pub struct IssuerMetadata {
     pub authorization_endpoint: String,
     /// Where a member exchanges the code of a sign-in; empty without an [`Issuer::client`].
     pub token_endpoint: String,
+    /// Where a member asks for further claims of a person; empty if the issuer or the cluster has no use for it.
+    pub userinfo_endpoint: String,
 }
 
 /// A key with which an issuer signs tokens.
@@ -139,6 +141,8 @@ pub struct Binding {
 pub struct SignIn {
     /// The [`ExternalUser::name`].
     pub user: String,
+    /// The person's other names, by which a block ends the sign-in too.
+    pub aliases: BTreeSet<String>,
     /// The bindings that the person has matched, and whose conditions have not changed since. Never empty.
     pub bindings: BTreeSet<String>,
     /// The time of the sign-in, in Unix seconds.
@@ -279,7 +283,9 @@ impl Access {
                     return Err(Refusal::NotExternal(user.clone()));
                 }
                 federation.blocked.insert(user.clone());
-                self.sign_ins.retain(|_, sign_in| sign_in.user != *user);
+                self.sign_ins.retain(|_, sign_in| {
+                    !sign_in.aliases.iter().chain([&sign_in.user]).any(|name| name.eq_ignore_ascii_case(user))
+                });
             }
             FederationChange::Unblock { user } => {
                 federation.blocked.take(user).ok_or_else(|| Refusal::NotBlocked(user.clone()))?;

@@ -107,13 +107,14 @@ impl From<&Rejection> for Error {
             Rejection::SignInExpired(at_s) => {
                 format!("the login expired at {}: sign in again, or run `lograft login`", date(*at_s))
             }
-            Rejection::Unverified => {
-                return Self::new(
-                    Reason::IssuerUnavailable,
-                    "auth was enabled after the request began: retry",
-                );
-            }
+            Rejection::Unverified => "auth was enabled after the request began: retry".to_owned(),
         };
-        Self::new(if rejection.is_expiry() { Reason::TokenExpired } else { Reason::Unauthenticated }, message)
+        let reason = match rejection {
+            _ if rejection.is_expiry() => Reason::TokenExpired,
+            // Another node's clock may be right, and this one's gets there.
+            Rejection::Early(_) | Rejection::Unverified => Reason::IssuerUnavailable,
+            _ => Reason::Unauthenticated,
+        };
+        Self::new(reason, message)
     }
 }

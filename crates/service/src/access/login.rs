@@ -195,6 +195,13 @@ impl Service {
         if !is_token() {
             self.0.node.confirm().await?;
         }
+        // No password is this long, so the caller needs to know what is wrong with the JWT.
+        if password.len() > MAX_PASSWORD_BYTES
+            && let Some(access) = self.0.node.auth()
+            && let Err(denial @ Denial::External(_)) = context.principal.user(&access)
+        {
+            return Err(self.0.audit.denied(&context, denial.into(), None));
+        }
         // A token may have surrounding whitespace, such as a file's last newline, which metadata cannot carry.
         let value = if is_token() {
             password.trim().to_owned()

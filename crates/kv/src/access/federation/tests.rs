@@ -62,6 +62,7 @@ fn set() -> Command {
 fn sign_in(user: &str, number: u64) -> Command {
     let sign_in = SignIn {
         user: user.to_owned(),
+        aliases: names(&[]),
         bindings: names(&["jobs"]),
         created_s: number,
         expires_s: number + 100,

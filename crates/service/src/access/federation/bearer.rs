@@ -15,15 +15,19 @@ use ring::digest::{SHA256, digest};
 use super::Rejection;
 use super::claims::{CLOCK_SKEW_S, Claims, Match, check_expiry};
 use super::jwt::Jwt;
+use super::keys::KUBERNETES;
 use crate::access::principal::Principal;
-use crate::offload::{ALWAYS_OFFLOADED_BYTES, search};
-use crate::{Error, RequestContext, Service};
+use crate::offload::run_aside;
+use crate::{Error, Reason, RequestContext, Service};
 
 /// The memory of the tokens that a node remembers: about 8,000 of Kubernetes. Any other is verified again.
 const MAX_REMEMBERED_BYTES: usize = 8 << 20;
 
 /// The memory of a remembered token besides its claims.
 const TOKEN_OVERHEAD_BYTES: usize = 512;
+
+/// How many signatures are checked at a time for one client address. All others together get one more.
+pub(crate) const CHECKS_PER_ADDRESS: usize = 1;
 
 /// The text of a token that may be a JWT.
 #[derive(Clone, PartialEq, Eq)]
@@ -85,21 +89,25 @@ impl VerifiedJwt {
         verdict.1.clone()
     }
 
-    /// Several issuers can have the same URL, such as two Kubernetes clusters. The first that accepts the token counts.
+    /// Several issuers can have the same URL, such as two Kubernetes clusters. The first that accepts the token
+    /// counts, unless its user is blocked under any of them.
     fn judge(&self, federation: &Federation) -> Verdict {
         let claims = Claims::from_json(&self.claims);
-        let mut rejection = Rejection::UnknownKey;
+        let mut verdict = Err(Rejection::UnknownKey);
         for (name, issuer) in issuers_of(&claims, federation, self.kubernetes_audience.as_deref())? {
             if !issuer.metadata.keys.contains(&self.key) {
                 continue;
             }
             match claims.bind(federation, name, issuer) {
-                Ok(Match { user, bindings }) => return Ok(Arc::new(federation.user(user, &bindings))),
                 Err(blocked @ Rejection::Blocked(_)) => return Err(blocked),
-                Err(other) => rejection = other,
+                _ if verdict.is_ok() => {}
+                bound => {
+                    verdict =
+                        bound.map(|Match { user, bindings, .. }| Arc::new(federation.user(user, &bindings)))
+                }
             }
         }
-        Err(rejection)
+        verdict
     }
 }
 
@@ -175,27 +183,13 @@ impl Service {
             Ok(jwt) => Arc::new(jwt),
             Err(rejection) => return rejected(rejection),
         };
-        if let Err(rejection) = jwt.claims.check_time(now_s()) {
-            return rejected(rejection);
+        match jwt.claims.check_time(now_s()) {
+            Ok(()) => {}
+            Err(early @ Rejection::Early(_)) => return Err(Error::from(&early).not_applied()),
+            Err(rejection) => return rejected(rejection),
         }
 
-        let mut signer = self.find_signer(context, &jwt).await?;
-        if signer.is_err() {
-            // The issuer or its key may be so new that this node has not applied it yet.
-            self.0.node.confirm().await?;
-            signer = self.find_signer(context, &jwt).await?;
-        }
-        if signer == Err(Rejection::UnknownKey) {
-            let federation = self.federation();
-            let issuers = issuers_of(&jwt.claims, &federation, self.0.kubernetes_audience.as_deref());
-            let refreshed = self.await_fresh_keys(context, &issuers.unwrap_or_default()).await;
-            signer = self.find_signer(context, &jwt).await?;
-            if signer.is_err() {
-                refreshed?;
-            }
-        }
-
-        let verified = match signer {
+        let verified = match self.find_current_signer(context, &jwt).await? {
             Ok(key) => Arc::new(VerifiedJwt {
                 key,
                 claims: jwt.claims.to_json(),
@@ -217,19 +211,68 @@ impl Service {
         self.0.node.auth().map(|access| Arc::clone(&access.federation)).unwrap_or_default()
     }
 
+    /// Returns the key that has signed a token. A rejection is confirmed with a majority, and with the issuer.
+    async fn find_current_signer(
+        &self,
+        context: &RequestContext,
+        jwt: &Arc<Jwt>,
+    ) -> Result<Result<Arc<PublicKey>, Rejection>, Error> {
+        let known = self.federation();
+        let signer = self.find_signer(context, jwt, &known).await?;
+        if signer.is_ok() {
+            return Ok(signer);
+        }
+
+        // The issuer or its key may be so new that this node has not applied it yet.
+        self.0.node.confirm().await?;
+        let confirmed = self.federation();
+        let signer = if Arc::ptr_eq(&confirmed, &known) {
+            signer
+        } else {
+            self.find_signer(context, jwt, &confirmed).await?
+        };
+        let own_audience = self.0.kubernetes_audience.as_deref();
+        let issuers = match issuers_of(&jwt.claims, &confirmed, own_audience) {
+            Ok(issuers) if signer.is_err() => issuers,
+            Err(_)
+                if !confirmed.issuers.contains_key(KUBERNETES)
+                    && jwt.claims.audiences().any(|audience| Some(audience) == own_audience) =>
+            {
+                let why = "the node has not added the issuer of its Kubernetes yet: retry, and see `lograft doctor`";
+                return Err(Error::rejected(Reason::IssuerUnavailable, why));
+            }
+            Ok(_) | Err(_) => return Ok(signer),
+        };
+
+        let refreshed = self.await_fresh_keys(context, &issuers).await;
+        let fresh = self.federation();
+        let signer = if Arc::ptr_eq(&fresh, &confirmed) {
+            signer
+        } else {
+            self.find_signer(context, jwt, &fresh).await?
+        };
+        if signer.is_err() {
+            refreshed?;
+        }
+        Ok(signer)
+    }
+
     /// Checks the signature in the turn of the client's address, on a thread of low priority.
     async fn find_signer(
         &self,
         context: &RequestContext,
         jwt: &Arc<Jwt>,
+        federation: &Federation,
     ) -> Result<Result<Arc<PublicKey>, Rejection>, Error> {
-        let federation = self.federation();
-        let keys: Vec<_> = match issuers_of(&jwt.claims, &federation, self.0.kubernetes_audience.as_deref()) {
+        let keys: Vec<_> = match issuers_of(&jwt.claims, federation, self.0.kubernetes_audience.as_deref()) {
             Ok(issuers) => issuers.iter().flat_map(|(_, issuer)| issuer.metadata.keys.clone()).collect(),
             Err(rejection) => return Ok(Err(rejection)),
         };
         let jwt = Arc::clone(jwt);
-        search(context, ALWAYS_OFFLOADED_BYTES, move || jwt.signer(&keys)).await
+        let turn = self.0.signature_checks.wait(context.reservation.tenant(), 1, context.deadline).await;
+        let turn =
+            turn.ok_or_else(|| Error::overloaded("concurrent checks of new JWTs", CHECKS_PER_ADDRESS))?;
+        Ok(run_aside(turn, move || jwt.signer(&keys)).await)
     }
 }
 

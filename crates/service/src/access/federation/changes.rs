@@ -18,6 +18,8 @@ struct PublicIssuer {
     urls: &'static [&'static str],
     /// The claims that name a customer.
     owner_claims: &'static [&'static str],
+    /// The claims that name a customer only in a sign-in. In the token of a job, they describe who has started it.
+    member_claims: &'static [&'static str],
     example: &'static str,
 }
 
@@ -31,24 +33,30 @@ const PUBLIC_ISSUERS: [PublicIssuer; 3] = [
             "repository_id",
             "enterprise_id",
         ],
+        member_claims: &[],
         example: "repository_owner_id=ID",
     },
     PublicIssuer {
         urls: &["https://gitlab.com"],
-        owner_claims: &["namespace_id", "namespace_path", "project_id", "project_path", "groups_direct"],
+        owner_claims: &["namespace_id", "namespace_path", "project_id", "project_path"],
+        member_claims: &["groups_direct", "groups"],
         example: "namespace_id=ID",
     },
     PublicIssuer {
         urls: &["https://accounts.google.com", "accounts.google.com"],
         owner_claims: &["hd", "email"],
+        member_claims: &[],
         example: "hd=example.com",
     },
 ];
 
 impl PublicIssuer {
-    fn names_owner(&self, rule: &ClaimRule) -> bool {
+    fn names_owner(&self, rule: &ClaimRule, accepts_bearers: bool) -> bool {
+        let name = &&*rule.name;
+        let is_owner_claim =
+            self.owner_claims.contains(name) || !accepts_bearers && self.member_claims.contains(name);
         match Pattern::parse(&rule.value) {
-            _ if !self.owner_claims.contains(&&*rule.name) => false,
+            _ if !is_owner_claim => false,
             // A private account can have an address at any domain, but not that of a service account.
             Ok(Pattern::Domain(domain)) => domain.ends_with(".iam.gserviceaccount.com"),
             Ok(Pattern::Exact(_) | Pattern::Prefix(_)) => true,
@@ -124,7 +132,9 @@ fn validate_issuer(issuer: &Issuer) -> Result<(), Error> {
     required_claims.iter().try_for_each(validate_rule)?;
 
     match PUBLIC_ISSUERS.iter().find(|public| public.urls.contains(&url.trim_end_matches('/'))) {
-        Some(public) if !required_claims.iter().any(|rule| public.names_owner(rule)) => {
+        Some(public)
+            if !required_claims.iter().any(|rule| public.names_owner(rule, !audiences.is_empty())) =>
+        {
             Err(Error::invalid(format!(
                 "{url} signs tokens for all of its customers: require a claim that only yours have, such as --require {}",
                 public.example

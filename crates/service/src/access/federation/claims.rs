@@ -30,12 +30,14 @@ pub(super) struct Claims {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Match {
     pub(super) user: String,
+    /// The other names under which an operator may know the user.
+    pub(super) aliases: BTreeSet<String>,
     /// Never empty.
     pub(super) bindings: BTreeSet<String>,
 }
 
 impl Claims {
-    pub(super) fn new(mut all: Map<String, Value>) -> Result<Self, Rejection> {
+    pub(super) fn new(all: Map<String, Value>) -> Result<Self, Rejection> {
         let has_text = |name| all.get(name).and_then(Value::as_str).is_some_and(|text| !text.is_empty());
         if !has_text("iss") || !has_text("sub") {
             return Err(Rejection::Malformed("it must have the claims `iss` and `sub`"));
@@ -51,12 +53,27 @@ impl Claims {
                 "it reports an event, and is not an ID token or an access token",
             ));
         }
-
-        // Many providers let their users enter any address. Amazon Cognito writes the flag as text.
-        if !all.get("email_verified").is_some_and(|flag| *flag == true || *flag == "true") {
-            all.remove("email");
-        }
         Ok(Self { all, expires_s, starts_s })
+    }
+
+    /// Adds what the provider's userinfo endpoint says, if that is about the same subject. The token's own claims stay.
+    pub(super) fn add_userinfo(&mut self, mut userinfo: Map<String, Value>) {
+        if userinfo.get("sub") != self.all.get("sub") {
+            return;
+        }
+        // The flag must not vouch for another address.
+        if self.all.get("email").is_some_and(|own| userinfo.get("email") != Some(own)) {
+            userinfo.remove("email_verified");
+        } else if !self.all.contains_key("email") {
+            self.all.remove("email_verified");
+        }
+        userinfo.append(&mut self.all);
+        self.all = userinfo;
+    }
+
+    /// Many providers let their users enter any address. Amazon Cognito writes the flag as text.
+    fn is_email_verified(&self) -> bool {
+        self.all.get("email_verified").is_some_and(|flag| *flag == true || *flag == "true")
     }
 
     /// A compact form, for [`Self::from_json`].
@@ -98,11 +115,18 @@ impl Claims {
         issuer: &Issuer,
     ) -> Result<Match, Rejection> {
         // With its `@` escaped, a subject cannot pose as an email.
-        let by_subject = user_name(name, self.text("sub").unwrap_or_default(), &['@']);
-        let email = self.text("email").filter(|email| email.contains('@'));
-        let user = email.map_or_else(|| by_subject.clone(), |email| user_name(name, email, &[]));
+        let subject = self.text("sub").unwrap_or_default();
+        let by_subject = user_name(name, subject, &['@']);
+        let by_email =
+            self.text("email").filter(|email| email.contains('@')).map(|email| user_name(name, email, &[]));
+        let user =
+            by_email.clone().filter(|_| self.is_email_verified()).unwrap_or_else(|| by_subject.clone());
 
-        if federation.blocked.contains(&user) || federation.blocked.contains(&by_subject) {
+        // A name that gives no access may still take it away.
+        let mut aliases: BTreeSet<_> =
+            [by_subject, user_name(name, subject, &[])].into_iter().chain(by_email).collect();
+        let is_blocked = |blocked: &String| aliases.iter().any(|alias| alias.eq_ignore_ascii_case(blocked));
+        if federation.blocked.iter().any(is_blocked) {
             return Err(Rejection::Blocked(user));
         }
         if !self.match_all(&issuer.required_claims) {
@@ -113,11 +137,22 @@ impl Claims {
             .iter()
             .filter(|(_, binding)| binding.issuer == name && self.match_all(&binding.claims));
         let bindings: BTreeSet<_> = matched.map(|(name, _)| name.clone()).collect();
-        if bindings.is_empty() { Err(Rejection::NoBinding(user)) } else { Ok(Match { user, bindings }) }
+        aliases.remove(&user);
+        if bindings.is_empty() {
+            Err(Rejection::NoBinding(user))
+        } else {
+            Ok(Match { user, aliases, bindings })
+        }
     }
 
     fn match_all(&self, rules: &[ClaimRule]) -> bool {
         rules.iter().all(|rule| {
+            if rule.name == "email" {
+                let email = self.text("email").filter(|_| self.is_email_verified()).unwrap_or_default();
+                let wanted = rule.value.to_ascii_lowercase();
+                return Pattern::parse(&wanted)
+                    .is_ok_and(|pattern| pattern.matches(&email.to_ascii_lowercase()));
+            }
             let (Ok(pattern), Some(claim)) = (Pattern::parse(&rule.value), find(&self.all, &rule.name))
             else {
                 return false;
@@ -249,6 +284,7 @@ mod tests {
             "id=42",
             "protected=true",
             "email=*@example.com",
+            "email=Ann@Example.com",
         ];
         bind(claims.clone(), &matching, &[]).unwrap();
         for other in [
@@ -282,6 +318,29 @@ mod tests {
         assert_eq!(bind(verified.clone(), &[], &[]).unwrap(), "ci:ann@example.com");
         for name in ["ci:ann@example.com", "ci:job"] {
             assert!(matches!(bind(verified.clone(), &[], &[name]), Err(Rejection::Blocked(_))));
+        }
+    }
+
+    #[test]
+    fn a_block_holds_under_every_name_that_an_operator_may_know() {
+        for claims in [json!({"sub": "ann@example.com"}), json!({"email": "Ann@Example.com"})] {
+            assert!(matches!(bind(claims.clone(), &[], &["ci:ann@example.com"]), Err(Rejection::Blocked(_))));
+            bind(claims, &[], &["ci:bob@example.com", "other:ann@example.com"]).unwrap();
+        }
+    }
+
+    #[test]
+    fn userinfo_adds_claims_of_the_same_subject_and_verifies_only_its_own_email() {
+        let own = br#"{"iss": "url", "sub": "17", "exp": 1, "email": "a@example.com"}"#;
+        for (userinfo, is_verified) in [
+            (json!({"sub": "17", "email": "a@example.com", "email_verified": true, "iss": "other"}), true),
+            (json!({"sub": "17", "email": "b@example.com", "email_verified": true}), false),
+            (json!({"sub": "18", "email": "a@example.com", "email_verified": true}), false),
+        ] {
+            let mut claims = Claims::from_json(own);
+            claims.add_userinfo(userinfo.as_object().unwrap().clone());
+            assert_eq!((claims.issuer(), claims.text("email")), ("url", Some("a@example.com")));
+            assert_eq!(claims.is_email_verified(), is_verified, "{userinfo}");
         }
     }
 

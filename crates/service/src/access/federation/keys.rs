@@ -114,6 +114,7 @@ struct Discovery {
     authorization_endpoint: String,
     #[serde(default)]
     token_endpoint: String,
+    userinfo_endpoint: Option<String>,
 }
 
 impl Service {
@@ -143,8 +144,8 @@ impl Service {
                 lock(&self.0.fetches.0).get(name).is_some_and(|fetch| fetch.state.borrow().error.is_some());
             let is_missing = self.0.node.auth().is_some() && !federation.issuers.contains_key(name);
             let interval = match (is_missing, has_failed) {
-                (true, _) => MIN_INTERVAL,
-                (false, true) => RETRY_INTERVAL,
+                (_, true) => RETRY_INTERVAL,
+                (true, false) => MIN_INTERVAL,
                 (false, false) => REFRESH_INTERVAL,
             };
             self.latest_fetch(name, interval);
@@ -198,13 +199,13 @@ impl Service {
             if !matches!(ended, Ok(Ok(state)) if state.error.is_none()) {
                 problem = Some("its issuer's keys cannot be fetched now: retry, and see `lograft doctor`");
             } else if started < called {
-                problem.get_or_insert("its issuer did not have it a few seconds ago: retry");
+                problem.get_or_insert("its issuer had no other a few seconds ago: retry");
             }
         }
         match problem {
             Some(why) => Err(Error::rejected(
                 Reason::IssuerUnavailable,
-                format!("the token's key is unknown, and {why}"),
+                format!("no known key has signed the token, and {why}"),
             )),
             None => Ok(()),
         }
@@ -227,9 +228,16 @@ impl Service {
 
         let has_keys = !metadata.keys.is_empty();
         if metadata != issuer.metadata {
-            let change =
-                FederationChange::SetMetadata { name: name.to_owned(), replaces: issuer.digest(), metadata };
+            let change = FederationChange::SetMetadata {
+                name: name.to_owned(),
+                replaces: issuer.digest(),
+                metadata: metadata.clone(),
+            };
             self.store_for_issuer(&access, change).await?;
+            let stored = self.local_access().await?;
+            if stored.federation.issuers.get(name).is_some_and(|issuer| issuer.metadata != metadata) {
+                return Err("the issuer has changed during the fetch, which will be repeated".to_owned());
+            }
         }
         if has_keys { Ok(()) } else { Err(NO_USABLE_KEY.to_owned()) }
     }
@@ -264,6 +272,9 @@ impl Service {
             metadata.authorization_endpoint =
                 endpoint("authorization_endpoint", document.authorization_endpoint)?;
             metadata.token_endpoint = endpoint("token_endpoint", document.token_endpoint)?;
+            if let Some(url) = document.userinfo_endpoint {
+                metadata.userinfo_endpoint = endpoint("userinfo_endpoint", url)?;
+            }
         }
         let url = endpoint("jwks_uri", document.jwks_uri)?;
         metadata.keys =

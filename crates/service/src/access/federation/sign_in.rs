@@ -19,6 +19,7 @@ use lograft_types::{Reason, quote, token};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
+use serde_json::{Map, Value};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout_at};
 
@@ -72,6 +73,7 @@ pub struct AuthorizationCode {
 #[serde(default)]
 struct TokenResponse {
     id_token: Option<String>,
+    access_token: String,
     error: Option<String>,
 }
 
@@ -110,12 +112,16 @@ impl Service {
         }
 
         let (issuer, client) = self.provider(&code.issuer)?;
-        let id_token = self.exchange(context, token_request(&issuer, &client, &code)).await?;
+        let (id_token, access_token) = self.exchange(context, token_request(&issuer, &client, &code)).await?;
         let denied = |rejection| self.deny_sign_in(context, &rejection);
-        let jwt = Jwt::parse(id_token.into()).map_err(denied)?;
-        if jwt.signer(&issuer.metadata.keys) == Err(Rejection::UnknownKey) {
+        let mut jwt = Jwt::parse(id_token.into()).map_err(denied)?;
+        if jwt.signer(&issuer.metadata.keys).is_err() {
             self.await_fresh_keys(context, &[(&code.issuer, &issuer)]).await?;
         }
+        // This precedes the userinfo, which could otherwise supply a claim that the checks need.
+        let (issuer, client) = self.provider(&code.issuer)?;
+        check_id_token(&jwt, &issuer, &client, &code.verifier).map_err(denied)?;
+        jwt.claims.add_userinfo(self.userinfo(context, &issuer, &access_token).await?);
 
         let token = token::new();
         let sha256 = token::digest(&token).expect("a new token should be well-formed");
@@ -123,12 +129,17 @@ impl Service {
             let federation = self.federation();
             let (issuer, client) = self.provider(&code.issuer)?;
             check_id_token(&jwt, &issuer, &client, &code.verifier).map_err(denied)?;
-            let Match { user, bindings } =
+            let Match { user, aliases, bindings } =
                 jwt.claims.bind(&federation, &code.issuer, &issuer).map_err(denied)?;
 
             let external = Arc::new(federation.user(user.clone(), &bindings));
-            let sign_in =
-                SignIn { user, bindings, created_s: now_s(), expires_s: now_s() + SIGN_IN_LIFETIME_S };
+            let sign_in = SignIn {
+                user,
+                aliases,
+                bindings,
+                created_s: now_s(),
+                expires_s: now_s() + SIGN_IN_LIFETIME_S,
+            };
             let change =
                 AccessChange::Federation(FederationChange::SignIn { sha256: sha256.clone(), sign_in });
             let user_ref = UserRef::External { external, version: federation.version };
@@ -158,8 +169,33 @@ impl Service {
         self.0.audit.denied(&context, rejection.into(), None)
     }
 
-    /// Sends a code to its provider, and returns the ID token.
-    async fn exchange(&self, context: &RequestContext, request: ProviderRequest) -> Result<String, Error> {
+    /// Returns the claims that the provider has besides those in the ID token. Okta, for one, puts the groups there.
+    async fn userinfo(
+        &self,
+        context: &RequestContext,
+        issuer: &Issuer,
+        access_token: &str,
+    ) -> Result<Map<String, Value>, Error> {
+        if issuer.metadata.userinfo_endpoint.is_empty() {
+            return Ok(Map::new());
+        }
+        let request = ProviderRequest {
+            url: issuer.metadata.userinfo_endpoint.clone(),
+            ca_pem: issuer.ca_pem.clone(),
+            authorization: Some(format!("Bearer {access_token}")),
+            ..ProviderRequest::default()
+        };
+        // With some scopes, an access token is not valid there. The ID token must then suffice.
+        let ProviderResponse { status, body } = self.call_for_sign_in(context, request).await?;
+        Ok(if status == 200 { serde_json::from_slice(&body).unwrap_or_default() } else { Map::new() })
+    }
+
+    /// Sends a request in the turn of the client's address.
+    async fn call_for_sign_in(
+        &self,
+        context: &RequestContext,
+        request: ProviderRequest,
+    ) -> Result<ProviderResponse, Error> {
         let slot = self.0.exchanges.wait(context.reservation.tenant(), 1, context.deadline).await;
         let slot = slot.ok_or_else(|| Error::overloaded("concurrent sign-ins", EXCHANGES_PER_ADDRESS))?;
         let call = self.0.environment.call_provider(request);
@@ -175,17 +211,33 @@ impl Service {
             drop(slot);
         });
 
-        let unavailable = |why: &str| {
-            Error::rejected(Reason::IssuerUnavailable, format!("the node cannot reach the provider: {why}"))
+        let cause = match timeout_at(context.deadline, response).await {
+            Ok(Ok(Ok(response))) if response.status < 500 => return Ok(response),
+            Ok(Ok(Ok(response))) => format!("HTTP status {}", response.status),
+            Ok(Ok(Err(cause))) => cause,
+            Ok(Err(_)) | Err(_) => "no response in time".to_owned(),
         };
-        let Ok(Ok(response)) = timeout_at(context.deadline, response).await else {
-            return Err(unavailable("no response in time"));
-        };
-        let ProviderResponse { status, body } = response.map_err(|why| unavailable(&why))?;
-        let TokenResponse { id_token, error } = serde_json::from_slice(&body).unwrap_or_default();
+        // The cause may name internal hosts.
+        self.0
+            .failed_exchanges
+            .record(|others| tracing::warn!(others, cause, "a provider has failed a sign-in"));
+        Err(Error::rejected(
+            Reason::IssuerUnavailable,
+            "the node cannot reach the provider: its log has the cause",
+        ))
+    }
+
+    /// Sends a code to its provider, and returns the ID token and the access token.
+    async fn exchange(
+        &self,
+        context: &RequestContext,
+        request: ProviderRequest,
+    ) -> Result<(String, String), Error> {
+        let ProviderResponse { status, body } = self.call_for_sign_in(context, request).await?;
+        let TokenResponse { id_token, access_token, error } =
+            serde_json::from_slice(&body).unwrap_or_default();
         let message = match (id_token, error.as_deref()) {
-            (Some(id_token), _) if status == 200 => return Ok(id_token),
-            _ if status >= 500 => return Err(unavailable(&format!("HTTP status {status}"))),
+            (Some(id_token), _) if status == 200 => return Ok((id_token, access_token)),
             (_, Some("invalid_grant")) => "the code has expired or was used before: sign in again".to_owned(),
             (_, Some(error)) => {
                 format!("the provider has refused with {}: check the client id and secret", quote(error))
@@ -198,13 +250,16 @@ impl Service {
 
 fn token_request(issuer: &Issuer, client: &OidcClient, code: &AuthorizationCode) -> ProviderRequest {
     let encode = |text| utf8_percent_encode(text, RESERVED);
-    let fields = [
+    let mut fields = vec![
         ("grant_type", "authorization_code"),
         ("code", &code.code),
         ("code_verifier", &code.verifier),
         ("redirect_uri", &code.redirect_uri),
-        ("client_id", &client.id),
     ];
+    // Okta refuses a request that names its client twice.
+    if client.secret.is_empty() {
+        fields.push(("client_id", &client.id));
+    }
     let credentials = STANDARD.encode(format!("{}:{}", encode(&client.id), encode(&client.secret)));
     ProviderRequest {
         url: issuer.metadata.token_endpoint.clone(),
