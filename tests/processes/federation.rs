@@ -291,6 +291,32 @@ async fn a_lock_a_watch_and_a_registration_outlast_their_token() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_watch_and_the_holder_and_waiter_of_a_lock_wait_for_a_token_that_comes_late() {
+    let lab = Lab::start(1).await;
+    let holder = lab.client(&lab.provider.token(json!({})));
+    let first = holder.lock("app/wanted").await.unwrap();
+    let expiry = now_s() + 10 - SKEW_S;
+    let [short_lived, longer_lived] = [expiry, expiry + 3].map(|exp| lab.provider.token(json!({"exp": exp})));
+    let token_source = Some(TokenSource::file(lab.write("token", &short_lived)).unwrap());
+    let client = Client::from(RawClient::new(&Options { token_source, ..lab.options() }).unwrap());
+    let held = client.lock("app/held").ttl(Duration::from_secs(600)).await.unwrap();
+    let mut watch = client.watch("app/a").start().await.unwrap();
+    let mut fixed = lab.client(&longer_lived).watch("app/a").start().await.unwrap();
+
+    let late_rotation = async {
+        assert_eq!(fixed.next().await.unwrap().unwrap_err().reason(), Some(Reason::TokenExpired));
+        lab.write("token", &lab.provider.token(json!({})));
+        first.unlock().await.unwrap();
+        holder.set("app/a", "1").await.unwrap()
+    };
+    let waiter = client.lock("app/wanted").into_future();
+    let all = async { tokio::join!(late_rotation, watch.next(), waiter) };
+    let (revision, change, wanted) = in_time("the new token", all).await;
+    assert!(matches!(change, Some(Ok(Change::Set(entry))) if entry.revision() == revision));
+    assert!(wanted.unwrap().is_held() && held.is_held());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_mirror_keeps_its_file_when_its_token_expires_but_not_when_its_access_ends() {
     let lab = Lab::start(1).await;
     let token_source = Some(TokenSource::file(lab.write("token", &lab.provider.token(json!({})))).unwrap());
@@ -364,6 +390,9 @@ async fn unsafe_and_mistaken_settings_are_refused() {
         (format!("{google} --require email=*@example.com"), "all of its customers"),
         (format!("{github} --require repository_owner=*"), "a * may only"),
         ("binding set new --issuer ci --role app --claim sub=job*".to_owned(), "a * may only"),
+        ("binding set new --issuer ci --role app --claim sub==job".to_owned(), "with one ="),
+        ("binding set new --issuer ci --role app --claim 'sub = job'".to_owned(), "no space"),
+        ("binding set new --issuer ci --role app --claim email=@example.com".to_owned(), "*@DOMAIN"),
         ("binding set new --issuer ci --role app --claim sub=".to_owned(), "its value is empty"),
         ("binding set new --issuer none --role app --claim sub=job".to_owned(), "no issuer"),
         ("binding set new --issuer ci --role none --claim sub=job".to_owned(), "no role"),

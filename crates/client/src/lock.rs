@@ -252,6 +252,7 @@ impl LockRequest {
         let mut retry = Retry::new(&self.client.raw, "lock", self.name.as_bytes());
         // The lease of an earlier attempt counts against the quota until it is revoked or expires.
         let mut old_lease_end = Instant::now();
+        let mut has_retried = false;
         loop {
             let error = match self.join_and_wait(give_up, &mut retry).await {
                 Err(error) if !error.is_refusal() && !matches!(error, Error::LockHeld(_)) => {
@@ -263,8 +264,10 @@ impl LockRequest {
                 {
                     error
                 }
+                Err(error) if has_retried && self.client.raw.is_outage(&error) => error,
                 result => return result,
             };
+            has_retried = true;
             if give_up.is_some_and(|give_up| give_up <= Instant::now()) {
                 if error.is_transient() {
                     return Err(error);
@@ -461,7 +464,7 @@ impl Observer {
             self.watch.follow().await?;
             let leader = loop {
                 match self.raw.lifetime.unless_closed(self.raw.leader(&self.name)).await {
-                    Err(error) if error.is_transient() && self.reported.is_some() => {
+                    Err(error) if self.raw.is_outage(&error) && self.reported.is_some() => {
                         retry.failed("not current", &error)
                     }
                     leader => break leader?,
@@ -534,7 +537,7 @@ impl Lock {
             };
             let (header, line) = match client.candidates(&self.name, newest).await {
                 // Keep retrying until the lease is lost.
-                Err(error) if error.is_transient() && !is_over() => {
+                Err(error) if client.is_outage(&error) && !is_over() => {
                     sleep(RETRY).await;
                     continue;
                 }
@@ -572,7 +575,7 @@ impl Lock {
                     Ok(Ok(response)) if all_stay(ahead, &response) => {}
                     Ok(Ok(_)) | Err(_) => break,
                     // Keep retrying until the lease is lost. The next list reflects any changes missed in between.
-                    Ok(Err(error)) if error.is_transient() => {
+                    Ok(Err(error)) if client.is_outage(&error) => {
                         sleep(RETRY).await;
                         break;
                     }

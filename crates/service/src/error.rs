@@ -352,7 +352,7 @@ impl From<&Refusal> for Error {
             Refusal::NotExternal(name) => Self::new(
                 Reason::UserNotFound,
                 format!(
-                    "{} is not the user of an issuer: write ISSUER:IDENTITY, as the history shows it",
+                    "{} is not the user of an issuer: write ISSUER:IDENTITY, with a name from `lograft issuer list`",
                     quote(name)
                 ),
             ),

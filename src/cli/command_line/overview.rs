@@ -43,7 +43,8 @@ Operate:
   backup-key                 Generate a key that encrypts backups
   verify, restore, recover   Check data; start again from a backup, or from a survivor
   auth, user, role, token    Manage authentication and permissions
-  whoami                     Show your user and its permissions
+  issuer, binding            Trust an identity provider; give roles to its tokens
+  login, logout, whoami      Sign in through such a provider; show your user and its permissions
   limit                      Limit the request rate of a user or an address
   cert                       Generate TLS certificates
 

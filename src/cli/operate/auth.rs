@@ -14,8 +14,8 @@ use crate::cli::exit::{Failure, print_stderr};
 use crate::cli::render;
 use crate::cli::subcommands::{INTERRUPTED_WRITE, raw_client, run};
 use crate::cli::terminal::{output, password};
-use lograft_client::v1;
 use lograft_client::v1::change_auth_request::Change;
+use lograft_client::{Reason, v1};
 use lograft_config::parse_duration;
 use lograft_config::parse_size;
 use lograft_types::token;
@@ -218,6 +218,15 @@ pub struct NameArgs {
     pub(super) client: ClientArgs,
 }
 
+#[derive(Debug, Args)]
+pub struct BlockArgs {
+    /// The user, such as corp:ann@example.com
+    #[arg(value_name = "ISSUER:IDENTITY")]
+    user: String,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
 #[derive(Debug, Subcommand)]
 pub enum UserCommand {
     /// Create a user, or replace the user's roles
@@ -239,10 +248,10 @@ pub enum UserCommand {
         #[command(flatten)]
         client: ClientArgs,
     },
-    /// Refuse all tokens and logins of an issuer's user, ISSUER:IDENTITY
-    Block(NameArgs),
+    /// Refuse all tokens of an issuer's user, and end their logins
+    Block(BlockArgs),
     /// Lift a block
-    Unblock(NameArgs),
+    Unblock(BlockArgs),
     /// List users, their roles and their quota usage
     #[command(visible_alias = "ls")]
     List(ClientArgs),
@@ -357,26 +366,33 @@ pub fn user(subcommand: &UserCommand) -> Result<(), Failure> {
             let user = v1::User { name: name.clone(), roles: roles.clone(), tokens: Vec::new() };
             change(client, Change::SetUser(user))
         }
-        UserCommand::Passwd { name: Some(name), remove, client } => {
-            // Ask for the caller's own password first.
-            raw_client(client)?;
-            let password = if *remove { String::new() } else { password::new_password()? };
-            change(client, Change::SetPassword(v1::Password { user: name.clone(), password }))
-        }
-        UserCommand::Passwd { name: None, client: args, .. } => {
-            let client = raw_client(args)?;
-            let request = v1::ChangePasswordRequest {
-                old_password: password::password()?,
-                new_password: password::new_password()?,
-            };
-            let changed = run(async { Ok(client.change_password(request).await?) }, INTERRUPTED_WRITE)?;
-            output::print(&render::auth::changed(args.write_out, changed))
-        }
-        UserCommand::Block(args) => change(&args.client, Change::BlockUser(args.name.clone())),
-        UserCommand::Unblock(args) => change(&args.client, Change::UnblockUser(args.name.clone())),
+        UserCommand::Passwd { name, remove, client } => set_password(client, name.as_ref(), *remove),
+        UserCommand::Block(args) => change(&args.client, Change::BlockUser(args.user.clone())),
+        UserCommand::Unblock(args) => change(&args.client, Change::UnblockUser(args.user.clone())),
         UserCommand::List(args) => print_state(args, render::auth::user_table),
         UserCommand::Remove(args) => change(&args.client, Change::RemoveUser(args.name.clone())),
     }
+}
+
+fn set_password(args: &ClientArgs, name: Option<&String>, remove: bool) -> Result<(), Failure> {
+    // Ask for the caller's own password first.
+    let client = raw_client(args)?;
+    let is_own = name.is_none() || name == args.username.as_ref() && !remove;
+    let old_password = if is_own { password::password()? } else { String::new() };
+    let new_password = if remove { String::new() } else { password::new_password()? };
+
+    let changing = async {
+        if let Some(user) = name {
+            let password = v1::Password { user: user.clone(), password: new_password.clone() };
+            match client.change_auth(Change::SetPassword(password)).await {
+                // Only an operator may set a password without the old one.
+                Err(error) if is_own && error.reason() == Some(Reason::PermissionDenied) => {}
+                changed => return Ok(changed?),
+            }
+        }
+        Ok(client.change_password(v1::ChangePasswordRequest { old_password, new_password }).await?)
+    };
+    output::print(&render::auth::changed(args.write_out, run(changing, INTERRUPTED_WRITE)?))
 }
 
 /// Runs a subcommand of `token`.

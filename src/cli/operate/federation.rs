@@ -28,6 +28,7 @@ or a :, or be *@DOMAIN. `set` replaces all settings. See `lograft help single-si
 #[derive(Debug, Subcommand)]
 pub enum IssuerCommand {
     /// Trust an issuer of JWTs, or replace its settings
+    #[command(after_help = FEDERATION_NOTES)]
     Set(Box<IssuerArgs>),
     /// List issuers
     #[command(visible_alias = "ls")]
@@ -62,7 +63,7 @@ pub struct IssuerArgs {
     #[arg(long, value_name = "FILE", requires = "client_id")]
     client_secret_file: Option<PathBuf>,
     /// Scope to request at a sign-in, besides openid; may be repeated [default: email and profile]
-    #[arg(long, requires = "client_id")]
+    #[arg(long, requires = "client_id", value_delimiter = ',')]
     scope: Vec<String>,
     #[command(flatten)]
     client: ClientArgs,
@@ -71,6 +72,7 @@ pub struct IssuerArgs {
 #[derive(Debug, Subcommand)]
 pub enum BindingCommand {
     /// Give roles to the tokens of an issuer that have certain claims, or replace a binding
+    #[command(after_help = FEDERATION_NOTES)]
     Set {
         /// Name of the binding
         name: String,

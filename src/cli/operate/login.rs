@@ -29,8 +29,9 @@ pub fn login(args: &ClientArgs) -> Result<(), Failure> {
     print_stderr(&format!("open this address in a browser, and sign in: {console}"));
     let code = password::secret("Paste the code: ")?;
     let code = code.trim();
-    token::digest(code)
-        .map_err(|_| Failure::invalid("this is not the whole code: it begins with lograft_"))?;
+    token::digest(code).map_err(|_| {
+        Failure::invalid("paste the whole code that the console shows: it begins with lograft_")
+    })?;
 
     let client = connect(args, Some(code.to_owned()))?;
     let caller = run(async { Ok(client.who_am_i().await?) }, "interrupted")?;

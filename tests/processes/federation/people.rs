@@ -152,7 +152,7 @@ async fn a_user_changes_their_own_password_given_the_old_one() {
     };
     Lab::assert_refused(as_ann("user passwd root", "old").await, "lacks permission");
     as_ann("user passwd", "old").await.unwrap();
-    as_ann("whoami", "new").await.unwrap();
+    as_ann("user passwd ann", "new").await.unwrap();
     Lab::assert_refused(as_ann("whoami", "old").await, "wrong user name or password");
     assert!(lab.audit().contains(r#""user":"ann","change":"user passwd""#));
 }

@@ -142,6 +142,14 @@ impl TokenSource {
     }
 }
 
+impl RawClient {
+    /// Whether work that has begun should wait for the end of this error. A token file may be replaced a little after
+    /// its token has expired.
+    pub(crate) fn is_outage(&self, error: &Error) -> bool {
+        error.is_transient() || self.token_source.is_some() && error.reason() == Some(Reason::TokenExpired)
+    }
+}
+
 impl PartialEq for TokenSource {
     fn eq(&self, other: &Self) -> bool {
         self.0.origin == other.0.origin

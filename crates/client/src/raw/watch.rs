@@ -132,7 +132,7 @@ impl RawWatch {
             match (lifetime.unless_closed(self.receive_confirmed()).await, &mut self.retry) {
                 (Ok(Received::Response(response)), _) => break response,
                 (Ok(Received::Interrupted(_)), _) => {}
-                (Err(error), Some(retry)) if error.is_transient() => {
+                (Err(error), Some(retry)) if self.client.is_outage(&error) => {
                     retry.failed("disconnected", &error);
                     retry.pause().await;
                 }

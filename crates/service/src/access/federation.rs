@@ -87,17 +87,23 @@ impl From<&Rejection> for Error {
                 quote(url)
             ),
             Rejection::Audience(audiences) => format!(
-                "the token's audience {} is not accepted: request a token for the audience of this cluster",
+                "the token's audience {} is not accepted: request one that `lograft issuer list` shows",
                 quote(audiences)
             ),
             Rejection::UnknownKey => {
-                "the token is not signed with a key of its issuer: the key was withdrawn, or \
-                                      belongs to another issuer with the same URL"
+                "the token is not signed with a key of its issuer: the key was withdrawn, belongs to another \
+                 issuer with the same URL, or is newer than the keys of --jwks-file"
                     .to_owned()
             }
-            Rejection::Signature => "the token's signature is invalid: it may be truncated".to_owned(),
+            Rejection::Signature => {
+                "the token's signature is invalid: it may be truncated, or not use its key's algorithm"
+                    .to_owned()
+            }
             Rejection::RequiredClaims(user) => {
-                format!("the token of {} lacks a claim that this cluster requires of its issuer", quote(user))
+                format!(
+                    "the token of {} lacks a claim that this cluster requires: see `lograft issuer list`",
+                    quote(user)
+                )
             }
             Rejection::NoBinding(user) => format!(
                 "the token of {} is valid, but matches no binding: an operator adds one with `lograft binding set`",

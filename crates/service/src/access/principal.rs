@@ -202,7 +202,7 @@ impl From<Denial> for Error {
         match denial {
             Denial::NoCredentials => Self::new(
                 Reason::Unauthenticated,
-                "authentication required: send a bearer token or a client certificate, or log in (--username)",
+                "authentication required: send a bearer token or a client certificate, or log in (--username or `lograft login`)",
             )
             .with_detail(Detail::NoCredentials),
             Denial::UnknownCertificate => Self::new(

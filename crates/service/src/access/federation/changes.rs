@@ -145,7 +145,16 @@ fn validate_issuer(issuer: &Issuer) -> Result<(), Error> {
 }
 
 fn validate_rule(ClaimRule { name, value }: &ClaimRule) -> Result<(), Error> {
-    let checked = if name.is_empty() { Err("its name is empty") } else { Pattern::parse(value).map(drop) };
+    let checked = match Pattern::parse(value) {
+        _ if name.is_empty() => Err("its name is empty"),
+        _ if name.trim() != name || value.trim() != value || value.starts_with('=') => {
+            Err("write NAME=VALUE, with one = and no space around it")
+        }
+        Ok(Pattern::Exact(email)) if name == "email" && email.starts_with('@') => {
+            Err("write *@DOMAIN for all addresses at a domain")
+        }
+        pattern => pattern.map(drop),
+    };
     checked
         .map_err(|why| Error::invalid(format!("invalid claim {}: {why}", quote(format!("{name}={value}")))))
 }
@@ -173,7 +182,8 @@ impl Service {
             (fetched, _) => {
                 let why = fetched.err().unwrap_or_else(|| NO_USABLE_KEY.to_owned());
                 return Err(Error::invalid(format!(
-                    "not applied: the node cannot fetch the issuer's keys: {why}"
+                    "not applied: the node cannot fetch the issuer's keys: {why}; check the URL, give its private CA \
+                     with --ca-file, or give the keys with --jwks-file"
                 )));
             }
         };
