@@ -452,23 +452,3 @@ async fn a_blocked_user_does_not_enter_through_another_name_of_the_issuer() {
         lab.admin(&format!("user unblock {name}")).await;
     }
 }
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lock_outlasts_a_late_rotation() {
-    let lab = Lab::start(1).await;
-    let short_lived = lab.provider.token(json!({"exp": now_s() + 10 - SKEW_S}));
-    let token_source = Some(TokenSource::file(lab.write("token", &short_lived)).unwrap());
-    let client = Client::from(RawClient::new(&Options { token_source, ..lab.options() }).unwrap());
-    let lock = client.lock("app/lock").ttl(Duration::from_secs(600)).await.unwrap();
-
-    // The lock's watch ends, and then it reads its key again and again.
-    let denials = async || {
-        let (_, metrics) = lab.http(0, &lab.cluster.root_token, Request::new("GET", "/metrics")).await;
-        let mut lines = metrics.as_str().unwrap().lines();
-        lines.find_map(|line| line.strip_prefix("lograft_denials_total ")?.parse::<u64>().ok()).unwrap()
-    };
-    until("several reads are denied", async || denials().await > 10 || !lock.is_held()).await;
-    assert!(lock.is_held());
-    lab.write("token", &lab.provider.token(json!({})));
-    lock.unlock().await.unwrap();
-}

@@ -85,7 +85,8 @@ async fn unknown_key_ids_do_not_flood_the_issuer() {
     );
     assert_eq!(stranger.state().paths, [""; 0], "the node has fetched what a token points to");
 
-    let (begun, before) = (Instant::now(), lab.provider.fetches());
+    let begun = Instant::now();
+    let before = lab.provider.fetches();
     let floods = (0..8).map(async |task| {
         for number in 0..25 {
             let token = lab

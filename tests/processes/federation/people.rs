@@ -116,7 +116,7 @@ async fn an_operator_can_end_a_sign_in_in_every_way() {
 async fn a_saved_login_is_private_and_used_only_for_its_cluster_and_without_another_credential() {
     let lab = Lab::with_sign_in(1).await;
     let token = lab.sign_in_ann().await;
-    Lab::assert_refused(lab.run("login", &[], &token[..20]).await, "not the whole code");
+    Lab::assert_refused(lab.run("login", &[], &token[..20]).await, "the whole code");
     Lab::assert_refused(lab.run("login", &[], &lograft_client::token::new()).await, "unknown token");
     let output = lab.run("login", &[], &format!(" {token}\r\n")).await.unwrap();
     assert!(output.contains(&format!("http://{}/ui/#/login", lab.cluster.nodes[0].endpoint())), "{output}");

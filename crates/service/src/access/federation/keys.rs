@@ -167,7 +167,8 @@ impl Service {
         let (sender, state) = watch::channel(FetchState { is_running: true, error });
         let fetch = Fetch { started: Instant::now(), state };
         fetches.insert(name.to_owned(), fetch.clone());
-        let (service, issuer) = (self.clone(), name.to_owned());
+        let service = self.clone();
+        let issuer = name.to_owned();
         spawn(async move {
             let error = service.refresh(&issuer).await.err();
             if let Some(error) = error.as_ref().filter(|_| sender.borrow().error != error) {
