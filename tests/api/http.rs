@@ -61,6 +61,9 @@ fn route(call: &Call) -> &'static str {
         "Auth/Change" => "POST /v1/auth",
         "Auth/Login" => "POST /v1/login",
         "Auth/Logout" => "POST /v1/logout",
+        "Auth/ChangePassword" => "POST /v1/password",
+        "Auth/Providers" => "GET /v1/providers",
+        "Auth/SignIn" => "POST /v1/sign-in",
         name => panic!("{name} has no HTTP route"),
     })
 }
@@ -75,6 +78,8 @@ pub(crate) fn has_json_body(call: &Call) -> bool {
                 | "Cluster/MemberChange"
                 | "Auth/Change"
                 | "Auth/Login"
+                | "Auth/ChangePassword"
+                | "Auth/SignIn"
         )
 }
 

@@ -451,12 +451,11 @@ fn admin_cases() -> Vec<Case> {
             ..case("Auth/SignIn", "issuer:'none' code:'c' code_verifier:'v' redirect_uri:'r'", ANY_USER)
         },
         auth(issuer),
-        // A client needs the discovery document, and not given keys.
+        // No provider listens there.
         Case {
             permitted: Code::InvalidArgument,
             ..auth(
-                &issuer
-                    .replace("name:'i'", "name:'i' client_id:'c' client_secret:'s' scopes:'s' ca_pem:'ca'"),
+                "set_issuer{name:'i' url:'http://127.0.0.1:2' client_id:'c' client_secret:'s' scopes:'s' ca_pem:'ca'}",
             )
         },
         auth(binding).after(&[("Auth/Change", issuer)]),

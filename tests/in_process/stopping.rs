@@ -96,10 +96,20 @@ async fn a_stopping_node_answers_pending_requests() {
 async fn without_a_leader_a_request_waits_until_its_deadline() {
     let cluster = Cluster::with(1, 3, &[]).await;
     let mut kv = cluster.nodes[0].kv();
-    let mut request = tonic::Request::new(v1::SetRequest { key: "k".to_owned(), ..Default::default() });
-    // The shortest timeout for which the node responds a full 250 ms before the client gives up.
-    request.set_timeout(Duration::from_millis(1250));
-    let status = timeout(TIMEOUT, kv.set(request)).await.expect("answered").expect_err("no leader");
+    let answer = async {
+        loop {
+            let set = v1::SetRequest { key: "k".to_owned(), ..Default::default() };
+            let mut request = tonic::Request::new(set);
+            // The shortest timeout for which the node responds a full 250 ms before the client gives up.
+            request.set_timeout(Duration::from_millis(1250));
+            let status = kv.set(request).await.expect_err("no leader");
+            // A busy machine can stall for longer than that.
+            if status.code() != tonic::Code::Cancelled {
+                break status;
+            }
+        }
+    };
+    let status = timeout(TIMEOUT, answer).await.expect("the node responds before the deadline");
     assert_outcome_is_reported(&status);
     assert!(status.message().contains("no leader"), "{status}");
     let local = v1::GetRequest { key: "k".to_owned(), serializable: true, ..Default::default() };

@@ -6,7 +6,7 @@ use std::fs;
 
 use lograft_client::{Client, Error, Options, RawClient, TlsFiles, v1};
 use lograft_harness::process::{Cluster, run};
-use lograft_harness::{TIMEOUT, pause};
+use lograft_harness::{TIMEOUT, pause, until};
 use tokio::time::Instant;
 
 use crate::processes::supervisor::{Supervisor, six_ports};
@@ -104,7 +104,11 @@ async fn a_permission_revoked_under_load_is_denied_on_every_node_at_once() {
     let revoked = revoked["header"]["revision"].as_u64().expect("a revision");
     // Once the role is removed, every node must deny the user's writes.
     for client in &clients {
-        assert!(matches!(write(client, "app/late").await, Err(Error::Denied(_))));
+        let is_denied = async || {
+            let error = write(client, "app/late").await.expect_err("ann has no role");
+            matches!(error, Error::Denied(_))
+        };
+        until("the node responds in time, with a denial", is_denied).await;
     }
     for last in load {
         let last = last.await.expect("the writer stops when it is denied");

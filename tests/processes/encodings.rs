@@ -15,6 +15,9 @@ const REFERENCE: &str = include_str!("../../docs/reference/flags.md");
 /// The flags whose files are only written, or are read byte for byte.
 const NOT_TEXT: [&str; 4] = ["--audit-log", "--file", "--mirror-file", "--value-file"];
 
+/// The tests of issuers read these in every encoding, because they need a provider.
+const ISSUER: &str = "--ca-file --client-secret-file --jwks-file";
+
 const SERVE: &str = "serve --config-file lograft.toml --root-token-file token --backup-key-file backup.key \
     --cert-file n1.crt --key-file n1.key --trusted-ca-file ca.crt --client-crl-file crl.pem \
     --peer-cert-file n1.crt --peer-key-file n1.key --peer-trusted-ca-file ca.crt --peer-crl-file crl.pem";
@@ -40,7 +43,7 @@ const IMPORTS: [(&str, &str); 9] = [
 ];
 
 /// The text as editors and shells save it.
-fn encodings(text: &str) -> [Vec<u8>; 5] {
+pub(super) fn encodings(text: &str) -> [Vec<u8>; 5] {
     let windows = text.replace('\n', "\r\n");
     let marked = format!("\u{feff}{windows}");
     [
@@ -82,7 +85,7 @@ fn revocation_list(dir: &Path) -> String {
 fn every_file_flag_and_format_is_tested_here() {
     let flags = REFERENCE.split('`').filter_map(|code| code.strip_suffix(" FILE"));
     let flags: BTreeSet<_> = flags.filter(|flag| flag.starts_with("--") && !flag.contains(' ')).collect();
-    let words = [SERVE, CLIENT, IMPORT].into_iter().flat_map(str::split_whitespace).chain(NOT_TEXT);
+    let words = [SERVE, CLIENT, IMPORT, ISSUER].into_iter().flat_map(str::split_whitespace).chain(NOT_TEXT);
     assert_eq!(&flags - &words.collect(), BTreeSet::new());
     assert!(flags.contains("--config-file"));
 

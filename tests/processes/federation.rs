@@ -20,6 +20,7 @@ use tempfile::TempDir;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
+use super::encodings::encodings;
 use provider::{AUDIENCE, Provider};
 
 /// A node accepts a token for this many seconds after its expiry.

@@ -38,7 +38,7 @@ async fn issuers_wait_for_the_end_of_an_upgrade() {
     let issuer = super::federation::provider::Provider::start().await;
     let set = || admin(&cluster.nodes[0], &["issuer", "set", "ci", &issuer.url, "--audience", "lograft"]);
     let refusal = set().unwrap_err();
-    assert!(refusal.contains("not finalized"), "{refusal}");
+    assert!(refusal.contains("needs feature level 7"), "{refusal}");
     admin(&cluster.nodes[0], &["upgrade", "--finalize"]).unwrap();
     until("the issuer is accepted", async || set().is_ok()).await;
 }

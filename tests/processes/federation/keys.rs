@@ -108,8 +108,10 @@ async fn unknown_key_ids_do_not_flood_the_issuer() {
 async fn issuers_with_one_url_keep_their_keys_and_their_bindings_apart() {
     let lab = Lab::start(1).await;
     let key = Key::new("first", "ES256");
-    lab.write("keys", &json!({"keys": [key.jwk]}).to_string());
-    lab.admin(&format!("issuer set b {} --audience {AUDIENCE} --jwks-file keys", lab.provider.url)).await;
+    for keys in encodings(&format!("{:#}\n", json!({"keys": [key.jwk]}))) {
+        fs::write(lab.dir.path().join("keys"), keys).unwrap();
+        lab.admin(&format!("issuer set b {} --audience {AUDIENCE} --jwks-file keys", lab.provider.url)).await;
+    }
     let token = key.sign(json!({}), lab.provider.claims(json!({})));
     Lab::assert_refused(lab.user(&token).await, r#""b:job" is valid, but matches no binding"#);
 
@@ -175,7 +177,12 @@ async fn an_issuer_is_reached_through_a_proxy_and_only_with_its_ca() {
     Lab::assert_refused(lab.try_admin(&set).await, "length limit");
     provider.state().keys.pop();
 
-    lab.admin(&set).await;
+    for ca in encodings(&own.cert.pem()) {
+        fs::write(lab.dir.path().join("ca"), ca).unwrap();
+        lab.admin("issuer remove ci").await;
+        lab.admin(&set).await;
+    }
+    lab.admin("binding set jobs --issuer ci --claim sub=job --role app").await;
     lab.user(&provider.token(json!({}))).await.unwrap();
     assert!(tunnels.load(Ordering::Relaxed) >= 2);
 }

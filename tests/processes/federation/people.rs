@@ -188,3 +188,15 @@ async fn a_logout_that_has_not_reached_the_cluster_fails_and_can_be_repeated() {
     lab.admin("logout").await;
     Lab::assert_refused(lab.user(&token).await, "unknown token");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_secret_is_read_in_every_encoding() {
+    let lab = Lab::with_sign_in(1).await;
+    for secret in encodings("a secret\n") {
+        fs::write(lab.dir.path().join("secret"), secret).unwrap();
+        let client = "--client-id console --client-secret-file secret";
+        lab.admin(&format!("issuer set corp {} {client}", lab.provider.url)).await;
+        lab.sign_in_ann().await;
+        assert_eq!(lab.provider.state().exchange["authorization"], "Basic Y29uc29sZTphJTIwc2VjcmV0");
+    }
+}
