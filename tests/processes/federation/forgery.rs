@@ -56,8 +56,8 @@ async fn no_forged_or_misused_token_is_accepted() {
         let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()), message.as_bytes());
         format!("{message}.{}", encode(tag))
     };
-    let stranger = Provider::start().await;
-    let strangers = |header| stranger.key.sign(header, &claims);
+    let untrusted = Provider::start().await;
+    let sign_untrusted = |header| untrusted.key.sign(header, &claims);
     let utf16: Vec<u8> = claims.encode_utf16().flat_map(u16::to_le_bytes).collect();
 
     for (token, why) in [
@@ -78,8 +78,8 @@ async fn no_forged_or_misused_token_is_accepted() {
         // 2.6 and 3.7: another encoding.
         (provider.key.sign(json!({}), utf16), "must be a signed token"),
         // 2.7, 3.8 and 3.9: a token of another issuer, or for another recipient.
-        (stranger.token(json!({})), "is not trusted"),
-        (strangers(json!({})), "signature is invalid"),
+        (untrusted.token(json!({})), "is not trusted"),
+        (sign_untrusted(json!({})), "signature is invalid"),
         (provider.token(json!({"iss": format!("{}/", provider.url)})), "is not trusted"),
         (provider.token(json!({"iss": [provider.url]})), "`iss` and `sub`"),
         (
@@ -94,9 +94,12 @@ async fn no_forged_or_misused_token_is_accepted() {
         (provider.token(json!({"events": {}})), "reports an event"),
         (provider.key.sign(json!({"crit": ["b64"], "b64": true}), &claims), "`crit`"),
         // 2.9 and 3.10: a token that names its own key.
-        (strangers(json!({"jwk": stranger.key.jwk, "kid": "../own"})), "not signed with a key of its issuer"),
         (
-            strangers(json!({"jku": format!("{}/keys", stranger.url), "x5u": stranger.url})),
+            sign_untrusted(json!({"jwk": untrusted.key.jwk, "kid": "../own"})),
+            "not signed with a key of its issuer",
+        ),
+        (
+            sign_untrusted(json!({"jku": format!("{}/keys", untrusted.url), "x5u": untrusted.url})),
             "signature is invalid",
         ),
         // Its time, and its size.
@@ -112,7 +115,7 @@ async fn no_forged_or_misused_token_is_accepted() {
         assert!(!refusal.as_ref().is_err_and(|message| message.contains("jobs")), "it names a binding");
         Lab::assert_refused(refusal, why);
     }
-    assert_eq!(stranger.state().paths, [""; 0]);
+    assert_eq!(untrusted.state().paths, [""; 0]);
     // The clock of this node may be wrong, so the client must keep what it has, and retry.
     for start_s in [now_s() + 1000, u64::MAX] {
         let (status, body) =

@@ -77,13 +77,13 @@ async fn known_keys_outlast_an_outage_a_restart_and_a_restore() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unknown_key_ids_do_not_flood_the_issuer() {
     let lab = Lab::start(1).await;
-    let stranger = Provider::start().await;
-    let header = json!({"kid": "own", "jku": format!("{}/keys", stranger.url), "x5u": stranger.url});
+    let untrusted = Provider::start().await;
+    let header = json!({"kid": "own", "jku": format!("{}/keys", untrusted.url), "x5u": untrusted.url});
     Lab::assert_refused(
-        lab.user(&stranger.key.sign(header, lab.provider.claims(json!({})))).await,
+        lab.user(&untrusted.key.sign(header, lab.provider.claims(json!({})))).await,
         "not signed",
     );
-    assert_eq!(stranger.state().paths, [""; 0], "the node has fetched what a token points to");
+    assert_eq!(untrusted.state().paths, [""; 0], "the node has fetched what a token points to");
 
     let begun = Instant::now();
     let before = lab.provider.fetches();
