@@ -11,13 +11,16 @@ use lograft_proto::v1::op::Op;
 use lograft_types::{MAX_APPLIED_KEYS, Reason};
 use tokio::time::Instant;
 
-use crate::batches::{self, Batch, size_bytes};
+use crate::batches::{self, Batch};
 use crate::store::{self, invalid};
 use crate::{Action, Change, Notices, Operation, Plan, Store, StoreError, quote_key};
 
 /// The transactions in flight, and their size: enough to fill a distant link, and a small part of what a node admits.
 const CONCURRENT_BATCHES: usize = 64;
 const CONCURRENT_BYTES: usize = 8 << 20;
+
+/// What a write adds to that size, besides its key and value.
+const WRITE_BYTES: usize = 512;
 
 /// What an import has written.
 #[derive(Debug)]
@@ -99,7 +102,7 @@ impl Plan {
                 let has_expired = |change: &mut Change| change.expires.is_some_and(|end| end <= now);
                 applied.expired.extend(batch.changes.extract_if(.., has_expired));
                 if !batch.changes.is_empty() || !batch.schemas.is_empty() {
-                    in_flight_bytes += size_bytes(&batch.changes);
+                    in_flight_bytes += weight_bytes(&batch.changes);
                     writing_batches += usize::from(has_writes(&batch.changes));
                     in_flight.push(async move { (attempt(store, &batch, guards).await, batch, is_whole) });
                 }
@@ -113,7 +116,7 @@ impl Plan {
                 finished = in_flight.next() => finished,
             };
             let Some((result, batch, is_whole)) = finished else { break };
-            in_flight_bytes -= size_bytes(&batch.changes);
+            in_flight_bytes -= weight_bytes(&batch.changes);
             writing_batches -= usize::from(has_writes(&batch.changes));
             for retry in self.record(result, batch, is_whole, &mut applied, notices).into_iter().rev() {
                 waiting.push_front(retry);
@@ -221,6 +224,10 @@ impl Plan {
     }
 }
 
+fn weight_bytes(batch: &[Change]) -> usize {
+    batches::size_bytes(batch) + batches::writes(batch) * WRITE_BYTES
+}
+
 fn has_removals(batch: &[Change]) -> bool {
     batch.last().is_some_and(|change| change.action == Action::Remove)
 }
@@ -234,8 +241,9 @@ fn has_writes(batch: &[Change]) -> bool {
 fn can_split(plan: &Plan, batch: &[Change], error: &impl StoreError) -> bool {
     let is_too_large = match error.reason() {
         Some(Reason::RequestTooLarge) => true,
-        Some(Reason::Overloaded) => batch.len() > MAX_APPLIED_KEYS / 2,
-        Some(Reason::UpgradeRequired) => !batches::is_small(batch),
+        // A passing overload must not cost an ordinary import its atomicity.
+        Some(Reason::Overloaded) if plan.batches.len() == 1 => batch.len() > MAX_APPLIED_KEYS / 2,
+        Some(Reason::Overloaded | Reason::UpgradeRequired) => !batches::is_small(batch),
         Some(_) | None => false,
     };
     is_too_large && !error.is_uncertain() && batch.len() > 1 && !plan.is_indivisible

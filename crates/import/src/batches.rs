@@ -29,6 +29,9 @@ struct Size {
 /// What one Apply can carry under the default `--max-request-bytes`.
 const WHOLE: Size = Size { writes: MAX_APPLIED_KEYS, bytes: 2 << 20 };
 
+/// One of several requests. Smaller ones would take more round trips and flushes, and larger ones delay other clients.
+const PART: Size = Size { writes: 512, bytes: 1 << 20 };
+
 /// A transaction, which every release accepts. The result of more deletions would be too large to keep for a retry.
 const SMALL: Size = Size { writes: 96, bytes: 1 << 20 };
 
@@ -77,27 +80,27 @@ pub(crate) async fn divide<S: Store>(store: &S, plan: &mut Plan) -> Result<(), S
     }
     plan.batches.retain(|batch| !batch.changes.is_empty() || !batch.schemas.is_empty());
     plan.is_indivisible = !plan.batches.is_empty();
-    plan.batches.extend(small(rest));
+    plan.batches.extend(fill(rest, PART));
     Ok(())
 }
 
 /// Splits a batch that the cluster has refused for its size.
 pub(crate) fn split(mut batch: Vec<Change>) -> Vec<Batch> {
     if !is_small(&batch) {
-        return small(batch);
+        return fill(batch, SMALL);
     }
     let half = batch.split_off(batch.len() / 2);
     vec![batch.into(), half.into()]
 }
 
-fn small(changes: Vec<Change>) -> Vec<Batch> {
+fn fill(changes: Vec<Change>, size: Size) -> Vec<Batch> {
     let mut batches = Vec::<Vec<Change>>::new();
     let mut used = Size { writes: 0, bytes: 0 };
     for change in changes {
         let own = Size { writes: change.writes().count(), bytes: size_bytes(std::slice::from_ref(&change)) };
         used = Size { writes: used.writes + own.writes, bytes: used.bytes + own.bytes };
         match batches.last_mut() {
-            Some(batch) if used.writes <= SMALL.writes && used.bytes <= SMALL.bytes => batch.push(change),
+            Some(batch) if used.writes <= size.writes && used.bytes <= size.bytes => batch.push(change),
             Some(_) | None => {
                 batches.push(vec![change]);
                 used = own;
