@@ -419,7 +419,12 @@ async fn every_reader_of_backups_reads_gzip_and_names_other_archives() {
         (&two_members[..5], "the gzip data is truncated"),
         (&two_members[..two_members.len() - 1], "the gzip data is truncated"),
         (&flipped, "the gzip data is corrupt"),
-        (b"\x28\xb5\x2f\xfd\x04", "compressed with zstd"),
+        (b"\x28\xb5\x2f\xfd\x04", "the zstd data is truncated"),
+        (
+            b"\x28\xb5\x2f\xfd\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff",
+            "the zstd data is corrupt",
+        ),
+        (&gzip(&gzip(&backup)), "compressed twice"),
         (b"\xfd7zXZ\0\0", "compressed with xz"),
         (b"age-encryption.org/v1\n", "encrypted with age"),
         (&tar, "a tar archive"),

@@ -11,7 +11,7 @@
 //!
 //! A snapshot is a pure function of the cluster, the entry, the state and the configuration: it holds no timestamp and
 //! no node id. So every replica writes the same bytes at the same index, and a new leader can resume a transfer that
-//! its predecessor began.
+//! its predecessor began. From feature level 7 on, those bytes are stored and transferred compressed.
 //!
 //! Writer and receiver work in small steps and never wait: the caller sets the pace, and a simulator can cut the
 //! power between any two steps.
@@ -23,9 +23,10 @@
 //! - Files are read with `pread`, never through a mapping: a bad sector is an error, not a SIGBUS.
 //!
 //! Caveats: only the store can check that the state lines are in order and match the hash in the header, so the caller
-//! supplies that check ([`CheckLines`]). Memory use while reading a snapshot is bounded by the file's size, but a
-//! block may be as long as its longest line.
+//! supplies that check ([`CheckLines`]). Memory use while reading a snapshot is bounded by the file's plain size,
+//! but a block may be as long as its longest line.
 
+mod compression;
 mod crc;
 mod encoder;
 mod error;

@@ -119,6 +119,10 @@ pub enum Feature {
     Federation,
     /// A user can change their own password.
     OwnPassword,
+    /// Snapshots are stored as zstd frames.
+    CompressedSnapshots,
+    /// The records of request ids that state a deadline expire after it.
+    RequestDeadlines,
 }
 
 impl Feature {
@@ -146,7 +150,9 @@ impl Feature {
             | Self::ValueTypes
             | Self::SchemasAsData
             | Self::Federation
-            | Self::OwnPassword => 7,
+            | Self::OwnPassword
+            | Self::CompressedSnapshots
+            | Self::RequestDeadlines => 7,
         }
     }
 

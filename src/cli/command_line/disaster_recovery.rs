@@ -57,7 +57,7 @@ Examples:
   lograft restore monday.db --name n1 --data-dir d1 \\
       --initial-cluster n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380,n3=http://10.0.0.3:2380
       restore one node of three; repeat for the other two
-  zstd -dc monday.db.zst | lograft restore - --name n1 --data-dir d1
+  ssh backup cat monday.db.zst | lograft restore - --name n1 --data-dir d1
       restore a single-node cluster
   lograft restore s3://bucket/prod --at 2026-12-30T14:05:00Z --name n1 --data-dir d1
       restore a point in a continuous backup
@@ -74,7 +74,7 @@ With --if-new, the command can run before every start of a node. The cluster exi
 --initial-cluster-state is existing, or if a member in --initial-cluster responds that it does. If `serve`
 then finds the cluster after all, it drops the restored data and rejoins.")]
 pub struct RestoreArgs {
-    /// Backup file or etcd snapshot, plain or gzip ("-" for stdin), or the URL of a continuous backup
+    /// Backup file or etcd snapshot, plain, gzip or zstd ("-" for stdin), or the URL of a continuous backup
     #[arg(value_name = "FILE|URL")]
     pub file: PathBuf,
     /// Do nothing if the data directory has data, or if the cluster exists; give all the flags of `serve`
@@ -126,13 +126,13 @@ Examples:
   lograft verify s3://bucket/prod            replay a whole continuous backup
   lograft verify etcd.db                     a file from `etcdctl snapshot save`
   lograft verify /var/lib/lograft            the data directory of a stopped node
-  zstd -dc monday.db.zst | lograft verify -
+  ssh backup cat monday.db.zst | lograft verify -
 
 A running node repairs what it finds; a path is only read. The exit code is 0 if everything is
 intact, 1 if corruption is found, even if it is repaired, and 3 if the path is neither a data
 directory nor a backup or snapshot.")]
 pub struct VerifyArgs {
-    /// Data directory, backup URL, or backup file, plain or gzip ("-" for stdin) [default: the running nodes at
+    /// Data directory, backup URL, or backup file, plain, gzip or zstd ("-" for stdin) [default: the running nodes at
     /// --endpoints]
     #[arg(value_name = "DIR|FILE|URL", conflicts_with = "cluster", value_parser = crate::cli::args::data_dir())]
     pub path: Option<PathBuf>,

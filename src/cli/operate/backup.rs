@@ -71,7 +71,7 @@ fn source_code(error: &SourceError) -> Code {
     let SourceError::Unreadable { source, .. } = error else { return Code::Error };
     match ArchiveError::of(source) {
         Some(
-            ArchiveError::Truncated | ArchiveError::Corrupt(_) | ArchiveError::Key(KeyError::Corrupt(_)),
+            ArchiveError::Truncated(_) | ArchiveError::Corrupt(..) | ArchiveError::Key(KeyError::Corrupt(_)),
         ) => Code::Error,
         Some(ArchiveError::Unsupported(_) | ArchiveError::Key(_)) | None => Code::InvalidInput,
     }

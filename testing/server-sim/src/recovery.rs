@@ -170,8 +170,7 @@ fn write_wrong_value(dir: &Path) {
         outline: Default::default(),
     };
     snapshot::remove_all(&HostOs, dir).expect("the disk works");
-    let writer =
-        lograft_node::snapshot_writer(HostOs, dir, header, lograft_node::snapshot_lines(store.lines()));
+    let writer = lograft_node::snapshot_writer(HostOs, dir, header, store.lines());
     drive(writer, |_, _| Ok(())).expect("the disk works");
     HostOs.sync_dir(dir).expect("the disk works");
 }

@@ -43,8 +43,7 @@ pub(super) fn snapshot_header(store: &Store) -> SnapshotHeader {
 
 /// Writes a snapshot of `store` into `dir`.
 pub fn write_snapshot(dir: &Path, store: &Store) -> SnapshotFile<HostOs> {
-    let lines = lograft_node::snapshot_lines(store.lines());
-    let mut writer = lograft_node::snapshot_writer(HostOs, dir, snapshot_header(store), lines);
+    let mut writer = lograft_node::snapshot_writer(HostOs, dir, snapshot_header(store), store.lines());
     loop {
         if let Progress::Done(file) = writer.step().expect("the disk works") {
             return file;

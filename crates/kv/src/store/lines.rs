@@ -70,6 +70,11 @@ pub struct StoreLines {
 }
 
 impl StoreLines {
+    /// The feature level of the state.
+    pub const fn feature_level(&self) -> u32 {
+        self.store.feature_level()
+    }
+
     /// Appends about 64 KiB of lines and returns their count; 0 at the end.
     pub fn next(&mut self, out: &mut Vec<u8>) -> u64 {
         self.next_chunk(FILL_BYTES, out)
@@ -117,7 +122,9 @@ impl StoreLines {
             }
             Some(SortKey::LeaseClock) => (None, Some(LeaseId::NONE), Some(LogIndex::ZERO), Bound::Unbounded),
             Some(SortKey::Lease(id)) => (None, Some(*id), Some(LogIndex::ZERO), Bound::Unbounded),
-            Some(SortKey::ExpiredRequests(_)) => (None, None, Some(LogIndex::ZERO), Bound::Unbounded),
+            Some(SortKey::ExpiredDeadline | SortKey::ExpiredRequests(_)) => {
+                (None, None, Some(LogIndex::ZERO), Bound::Unbounded)
+            }
             Some(SortKey::Request(index)) => (None, None, Some(*index), Bound::Unbounded),
             Some(SortKey::History | SortKey::Change(..)) => (None, None, None, Bound::Unbounded),
             Some(SortKey::Pair(key)) => (None, None, None, Bound::Excluded(&**key)),
@@ -132,6 +139,7 @@ impl StoreLines {
             .chain(deleted.map(|(key, revision)| Line::Tombstone(key, revision)))
             .chain([Line::LeaseClock(leases.clock_ms())])
             .chain(granted.map(|(id, lease)| Line::Lease(id, lease.clone())))
+            .chain([Line::ExpiredDeadline(requests.expired_deadline_s())])
             .chain(requests.expired_through().map(|(user, revision)| Line::ExpiredRequests(user, revision)))
             .chain(records.map(RequestRecord::line))
             .chain([Line::History(history.settings.clone())])
@@ -425,6 +433,7 @@ impl StoreCheck {
             }
             Line::LeaseClock(clock_ms) => store.leases.set_clock(clock_ms),
             Line::Lease(id, lease) => store.leases.put(id, lease),
+            Line::ExpiredDeadline(deadline_s) => store.requests.set_expired_deadline(deadline_s),
             Line::ExpiredRequests(user, through) => store.requests.set_expired_through(user, through),
             Line::Request(record) => {
                 let record = record.into_owned();

@@ -53,7 +53,7 @@ pub struct SnapshotInfo {
     pub last: EntryId,
     /// The number of keys in the snapshot.
     pub keys: u64,
-    /// The file size in bytes.
+    /// The size of the file as it is stored and transferred, in bytes.
     pub size_bytes: u64,
 }
 
@@ -197,10 +197,21 @@ pub fn snapshot_level<O: Os>(file: &SnapshotFile<O>) -> Result<u32, SnapshotErro
 ///
 /// # Panics
 /// Panics in the same cases as [`SnapshotWriter::new`].
-pub fn snapshot_writer<O: Os>(os: O, dir: &Path, header: SnapshotHeader, lines: Lines) -> SnapshotWriter<O> {
+pub fn snapshot_writer<O: Os>(
+    os: O,
+    dir: &Path,
+    header: SnapshotHeader,
+    lines: StoreLines,
+) -> SnapshotWriter<O> {
+    let feature_level = lines.feature_level();
+    let contents = SnapshotStream::new(header, snapshot_lines(lines));
+    SnapshotWriter::new(os, dir, contents, check_lines()).at_level(feature_level)
+}
+
+pub(crate) fn check_lines<O: Os>() -> CheckLines<O> {
     let mut sums = StoreCheck::default();
     let mut number = 0;
-    let check: CheckLines<O> = Box::new(move |file, block| {
+    Box::new(move |file, block| {
         let checked = match block {
             Some(block) => parse(file, number, &block, WITHOUT_PAIRS)
                 .and_then(|block| sums.add(block).map_err(|error| file.corrupt(error.to_string()))),
@@ -209,8 +220,7 @@ pub fn snapshot_writer<O: Os>(os: O, dir: &Path, header: SnapshotHeader, lines: 
         number += 1;
         // The checksums have passed, so the disk holds what it was given.
         checked.map_err(|error| SnapshotError::WrongState(Box::new(error)))
-    });
-    SnapshotWriter::new(os, dir, SnapshotStream::new(header, lines), check)
+    })
 }
 
 /// Hashes every byte of a store again, with the checks that its snapshot would get. Returns false if the store is

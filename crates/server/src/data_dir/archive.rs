@@ -1,5 +1,5 @@
-//! Recognizes the formats in which backup jobs store files. age is decrypted, and gzip decompressed. The others
-//! are named, so that an operator does not take an intact backup for a corrupt one.
+//! Recognizes the formats in which backup jobs store files. age is decrypted, and gzip and zstd are decompressed. The
+//! others are named, so that an operator does not take an intact backup for a corrupt one.
 
 use std::io::{self, BufRead, BufReader, ErrorKind, Read};
 
@@ -20,12 +20,12 @@ pub enum ArchiveError {
     /// The file cannot be decrypted, or should be encrypted and is not.
     #[error(transparent)]
     Key(KeyError),
-    /// The gzip stream ends early.
-    #[error("the gzip data is truncated: the file is incomplete")]
-    Truncated,
-    /// The gzip stream is invalid, or fails its checksum.
-    #[error("the gzip data is corrupt: {0}")]
-    Corrupt(io::Error),
+    /// The stream in the named format ends early.
+    #[error("the {0} data is truncated: the file is incomplete")]
+    Truncated(&'static str),
+    /// The stream in the named format is invalid, or fails its checksum.
+    #[error("the {0} data is corrupt: {1}")]
+    Corrupt(&'static str, io::Error),
 }
 
 impl ArchiveError {
@@ -76,10 +76,13 @@ impl Unpacked {
     }
 
     fn decompress(self) -> io::Result<Self> {
-        if !self.head.starts_with(&GZIP_MAGIC) {
-            return Ok(self);
+        if self.head.starts_with(&GZIP_MAGIC) {
+            Self::from_reader(Gunzip(Some(GzDecoder::new(BufReader::new(self.into_reader())))), true)
+        } else if is_zstd(&self.head) {
+            Self::from_reader(Unzstd(zstd::Decoder::new(self.into_reader())?), true)
+        } else {
+            Ok(self)
         }
-        Self::from_reader(Gunzip(Some(GzDecoder::new(BufReader::new(self.into_reader())))), true)
     }
 
     fn decrypt(self, keys: &Keys) -> io::Result<Self> {
@@ -107,10 +110,8 @@ fn read_head(reader: &mut impl Read) -> io::Result<Vec<u8>> {
 fn describe(head: &[u8]) -> Option<&'static str> {
     let has = |offset: usize, magic: &[u8]| head.get(offset..).is_some_and(|rest| rest.starts_with(magic));
     Some(match head {
-        [0x1f, 0x8b, ..] => "compressed with gzip twice: decompress it first, with `gzip -d`",
-        // The second form is a skippable frame, with which pzstd starts.
-        [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => {
-            "compressed with zstd: decompress it first, with `zstd -d`"
+        _ if has(0, &GZIP_MAGIC) || is_zstd(head) => {
+            "compressed twice: decompress it first, with `gzip -d` or `zstd -d`"
         }
         [0xfd, b'7', b'z', b'X', b'Z', 0, ..] | [0x5d, 0, 0, ..] => {
             "compressed with xz or lzma: decompress it first, with `xz -d`"
@@ -137,6 +138,11 @@ fn describe(head: &[u8]) -> Option<&'static str> {
     })
 }
 
+/// The second form is a skippable frame, with which pzstd starts.
+const fn is_zstd(head: &[u8]) -> bool {
+    matches!(head, [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..])
+}
+
 /// Whether the bytes are the tag, length and version of the first packet of an encrypted OpenPGP message (RFC 9580).
 const fn is_session_key_packet(head: &[u8]) -> bool {
     matches!(head, [0x84 | 0xc1, _, 3 | 6, ..] | [0x85 | 0xc1, _, _, 3 | 6, ..] | [0x8c | 0xc3, _, 4..=6, ..])
@@ -150,6 +156,22 @@ impl<R: Read> Read for Decrypted<R> {
         self.0.read(buffer).map_err(|error| match error.kind() {
             ErrorKind::UnexpectedEof | ErrorKind::InvalidData => {
                 io::Error::other(ArchiveError::Key(KeyError::Corrupt(error.to_string())))
+            }
+            _ => error,
+        })
+    }
+}
+
+/// Reports the faults of a zstd stream as [`ArchiveError`]s.
+struct Unzstd<R>(R);
+
+impl<R: Read> Read for Unzstd<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.0.read(buffer).map_err(|error| match error.kind() {
+            ErrorKind::UnexpectedEof => io::Error::other(ArchiveError::Truncated("zstd")),
+            // The operating system's errors never have this kind.
+            ErrorKind::Other if ArchiveError::of(&error).is_none() => {
+                io::Error::other(ArchiveError::Corrupt("zstd", error))
             }
             _ => error,
         })
@@ -181,8 +203,8 @@ impl<R: BufRead> Gunzip<R> {
 impl<R: BufRead> Read for Gunzip<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.read_members(buffer).map_err(|error| match error.kind() {
-            ErrorKind::UnexpectedEof => io::Error::other(ArchiveError::Truncated),
-            ErrorKind::InvalidInput => io::Error::other(ArchiveError::Corrupt(error)),
+            ErrorKind::UnexpectedEof => io::Error::other(ArchiveError::Truncated("gzip")),
+            ErrorKind::InvalidInput => io::Error::other(ArchiveError::Corrupt("gzip", error)),
             _ => error,
         })
     }

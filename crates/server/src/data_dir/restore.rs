@@ -245,7 +245,7 @@ pub(super) fn write_directory(
     let mut directory = Directory::open_for_restore(dir)?;
     // Remove any snapshot files left by an interrupted restore.
     snapshot::remove_all(&HostOs, dir)?;
-    let Backup { last, revision, state_hash, keys, .. } = backup;
+    let Backup { last, revision, state_hash, keys, feature_level, .. } = backup;
     let header = SnapshotHeader {
         cluster: meta.cluster_id,
         last,
@@ -257,7 +257,8 @@ pub(super) fn write_directory(
     };
     // The writer compares only the checksums, because several threads check the state sooner.
     let contents = SnapshotStream::new(header, backup.lines);
-    let writer = SnapshotWriter::new(HostOs, dir, contents, Box::new(|_, _| Ok(()))).offline();
+    let writer =
+        SnapshotWriter::new(HostOs, dir, contents, Box::new(|_, _| Ok(()))).at_level(feature_level).offline();
     let new = drive(writer, |writer, _| {
         progress(writer.written_bytes(), backup.size_bytes);
         Ok(())
@@ -265,7 +266,6 @@ pub(super) fn write_directory(
     lograft_node::verify(&new, load_threads())?;
     let ancestors = backup.cluster.map(|source| source.branch_at(BranchPoint { last, revision }));
     let meta = Meta { ancestors: ancestors.unwrap_or_default(), ..meta };
-    let feature_level = lograft_node::snapshot_level(&new)?;
     let meta = meta.requiring(feature_level);
     directory.initialize(meta.clone())?;
     Ok(RestoreReport {
@@ -290,6 +290,7 @@ pub(super) struct Backup {
     revision: Revision,
     state_hash: u128,
     keys: u64,
+    feature_level: u32,
     lines: Lines,
     /// The approximate length of `lines`.
     size_bytes: u64,
@@ -326,7 +327,8 @@ impl Backup {
             revision,
             state_hash,
             keys,
-            size_bytes: file.size_bytes(),
+            feature_level: lograft_node::snapshot_level(&file)?,
+            size_bytes: file.plain_bytes(),
             stamp: file.stamp().cloned(),
             etcd: None,
             warning: None,
@@ -343,6 +345,7 @@ impl Backup {
             revision: store.revision(),
             state_hash,
             keys: store.len() as u64,
+            feature_level: store.feature_level(),
             lines: lograft_node::snapshot_lines(store.lines()),
             size_bytes: store.size_bytes(),
             stamp: None,

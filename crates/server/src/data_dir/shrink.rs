@@ -15,7 +15,7 @@ use lograft_actor::snapshot_files::drive;
 use lograft_admission::memory::load_limit;
 use lograft_kv::Rebuild;
 use lograft_node::space::budget::{Budget, grown_state};
-use lograft_node::{Repair, RepairError, snapshot_lines, snapshot_writer};
+use lograft_node::{Repair, RepairError, snapshot_writer};
 use lograft_storage::snapshot::{self, SnapshotHeader};
 use lograft_storage::{Directory, HostOs, Log, LogOptions, Meta, RecoveredLog};
 use lograft_types::{EntryId, EntryKind, Membership, Term};
@@ -136,7 +136,7 @@ pub(super) fn evict_history(
         outline,
     };
     let oldest_revision = store.history_status().oldest_revision.get();
-    let lines = snapshot_lines(store.lines());
+    let lines = store.lines();
     drop(store);
     drive(snapshot_writer(HostOs, dir, header, lines).offline(), |_, _| Ok(()))?;
     warn!(limit_bytes = budget.limit_bytes, oldest_revision, "{}", warning.unwrap_or_default());

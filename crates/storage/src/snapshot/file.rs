@@ -11,6 +11,7 @@ use std::sync::Arc;
 use lograft_os::{Os, ReadFile};
 use lograft_types::ClusterId;
 
+use super::compression::{FrameTable, StoredFile};
 use super::crc;
 use super::error::SnapshotError;
 use super::format::{
@@ -34,11 +35,14 @@ pub struct SnapshotFile<O: Os> {
 #[derive(Debug)]
 struct OpenFile<F> {
     file: F,
+    /// `None` if the file is not compressed.
+    table: Option<FrameTable>,
     id: SnapshotId,
     header: SnapshotHeader,
     /// The length of the header's line.
     header_bytes: usize,
-    size_bytes: u64,
+    stored_bytes: u64,
+    plain_bytes: u64,
     blocks: Vec<Block>,
     stamp: Option<BackupStamp>,
 }
@@ -103,21 +107,18 @@ impl<O: Os> SnapshotFile<O> {
     ) -> Result<(), SnapshotError> {
         let path = &super::snapshot_path(dir, id.index);
         let file = &os.open_uncached(path).map_err(SnapshotError::io("open", path))?;
-        let frame = Frame { path, file };
-        let size_bytes = file.size_bytes().map_err(SnapshotError::io("read", path))?;
+        let stored = StoredFile { path, file };
+        let table = FrameTable::read(&stored)?;
+        let size_bytes = stored.size_bytes()?;
         let mut crc32c = 0;
         for offset in (0..size_bytes).step_by(SCRUB_BYTES as usize) {
             let count = SCRUB_BYTES.min(size_bytes - offset);
-            crc32c = crc32c::crc32c_append(crc32c, &frame.read(offset, count as usize)?);
+            crc32c = crc32c::crc32c_append(crc32c, &stored.read(offset, count as usize)?);
             if progress(count).is_break() {
                 return Ok(());
             }
         }
-        if crc32c == id.whole_file_crc() {
-            Ok(())
-        } else {
-            Err(frame.corrupt("the checksum of the file is wrong"))
-        }
+        stored.check_crc(crc32c, id, table.as_ref())
     }
 
     /// Returns the snapshot's path, as used in error messages.
@@ -135,9 +136,14 @@ impl<O: Os> SnapshotFile<O> {
         &self.opened.header
     }
 
-    /// Returns the snapshot's size, excluding any trailing backup stamp.
+    /// Returns the snapshot's size as it is stored, excluding any trailing backup stamp.
     pub fn size_bytes(&self) -> u64 {
-        self.opened.size_bytes
+        self.opened.stored_bytes
+    }
+
+    /// Returns the size that the snapshot has without compression.
+    pub fn plain_bytes(&self) -> u64 {
+        self.opened.plain_bytes
     }
 
     /// Returns the backup stamp (time and version); `None` if the file has none.
@@ -174,8 +180,8 @@ impl<O: Os> SnapshotFile<O> {
         (0..self.blocks()).try_for_each(|block| self.read_block(block).map(drop))
     }
 
-    /// Reads up to `max_bytes` raw bytes of the file, to send or copy it: fewer at its end, none past it. They are
-    /// not checked: the receiver checks the whole file.
+    /// Reads up to `max_bytes` stored bytes of the file, to send or copy it: fewer at its end, none past it. They
+    /// are not checked: the receiver checks the whole file.
     ///
     /// # Errors
     /// Fails on any I/O error.
@@ -185,10 +191,10 @@ impl<O: Os> SnapshotFile<O> {
         if count == 0 {
             return Ok(Vec::new());
         }
-        self.frame().read(offset, count)
+        self.frame().stored.read(offset, count)
     }
 
-    /// Streams the raw snapshot. The final bytes are returned only if the whole file's checksum matches.
+    /// Streams the stored bytes. The final bytes are returned only if the whole file's checksum matches.
     pub fn into_bytes(self) -> SnapshotBytes<O> {
         SnapshotBytes { file: self, offset: 0, crc32c: 0 }
     }
@@ -211,7 +217,8 @@ impl<O: Os> SnapshotFile<O> {
     }
 
     fn frame(&self) -> Frame<'_, O::File> {
-        Frame { path: &self.path, file: &self.opened.file }
+        let stored = StoredFile { path: &self.path, file: &self.opened.file };
+        Frame { stored, table: self.opened.table.as_ref() }
     }
 }
 
@@ -233,8 +240,9 @@ impl<O: Os> SnapshotBytes<O> {
         let bytes = self.file.read_bytes(self.offset, max_bytes)?;
         self.offset += bytes.len() as u64;
         self.crc32c = crc32c::crc32c_append(self.crc32c, &bytes);
-        if self.offset == self.file.size_bytes() && self.crc32c != self.file.id().whole_file_crc() {
-            return Err(self.file.corrupt("the checksum of the file is wrong"));
+        if self.offset == self.file.size_bytes() {
+            let Frame { stored, table } = self.file.frame();
+            stored.check_crc(self.crc32c, self.file.id(), table)?;
         }
         Ok(bytes)
     }
@@ -249,8 +257,11 @@ impl<O: Os> Clone for SnapshotFile<O> {
 impl<F: ReadFile> OpenFile<F> {
     /// Checks the frame of a file.
     fn check(path: &Path, file: F) -> Result<Self, SnapshotError> {
-        let frame = Frame { path, file: &file };
-        let size_bytes = file.size_bytes().map_err(SnapshotError::io("read", path))?;
+        let stored = StoredFile { path, file: &file };
+        let table = FrameTable::read(&stored)?;
+        let file_bytes = stored.size_bytes()?;
+        let size_bytes = table.as_ref().map_or(file_bytes, FrameTable::plain_bytes);
+        let frame = Frame { stored, table: table.as_ref() };
         let Ends { trailer, trailer_start, stamp, size_bytes } = match frame.read_ends(size_bytes) {
             Ok(ends) => ends,
             Err(error) => {
@@ -276,7 +287,18 @@ impl<F: ReadFile> OpenFile<F> {
             return Err(frame.corrupt(reason));
         }
         let id = SnapshotId { index: header.last.index, crc32c: trailer.crc32c };
-        Ok(Self { file, id, header, header_bytes, size_bytes, blocks, stamp })
+        let stored_bytes = if table.is_some() { file_bytes } else { size_bytes };
+        Ok(Self {
+            file,
+            table,
+            id,
+            header,
+            header_bytes,
+            stored_bytes,
+            plain_bytes: size_bytes,
+            blocks,
+            stamp,
+        })
     }
 }
 
@@ -289,10 +311,10 @@ struct Ends {
     size_bytes: u64,
 }
 
-/// Reads and validates a snapshot's frame: blocks, trailer and backup stamp.
+/// Reads and validates a snapshot's frame: blocks, trailer and backup stamp. Its offsets are those of the plain bytes.
 struct Frame<'a, F> {
-    path: &'a Path,
-    file: &'a F,
+    stored: StoredFile<'a, F>,
+    table: Option<&'a FrameTable>,
 }
 
 impl<F: ReadFile> Frame<'_, F> {
@@ -348,7 +370,9 @@ impl<F: ReadFile> Frame<'_, F> {
         let mut keys = 0_u64;
         let ends = starts[1..].iter().copied().chain([trailer_start]);
         for ((&start, end), number) in starts.iter().zip(ends).zip(0..) {
-            let count = MAX_BLOCK_END_BYTES.min(usize::try_from(end - start).unwrap_or(usize::MAX));
+            // Reading before the end line would decompress the whole block.
+            let earliest = self.table.map_or(start, |table| table.frame_start(end - 1).max(start));
+            let count = MAX_BLOCK_END_BYTES.min(usize::try_from(end - earliest).unwrap_or(usize::MAX));
             let tail = self.read(end - count as u64, count)?;
             let before = tail[..count - 1].iter().rposition(|byte| *byte == b'\n');
             let line = before.map_or(&tail[..], |before| &tail[before + 1..]);
@@ -387,21 +411,22 @@ impl<F: ReadFile> Frame<'_, F> {
         Ok(lines)
     }
 
-    /// Reads bytes that are within the file's size.
+    /// Reads bytes that are within the plain size.
     fn read(&self, offset: u64, count: usize) -> Result<Vec<u8>, SnapshotError> {
-        let mut bytes = vec![0; count];
-        self.file.read_at(offset, &mut bytes).map_err(SnapshotError::io("read", self.path))?;
-        Ok(bytes)
+        match self.table {
+            Some(table) => table.read_plain(&self.stored, offset, count),
+            None => self.stored.read(offset, count),
+        }
     }
 
     fn corrupt(&self, reason: impl Into<String>) -> SnapshotError {
-        SnapshotError::Corrupt { path: self.path.to_owned(), reason: reason.into() }
+        self.stored.corrupt(reason)
     }
 
     fn defect(&self, defect: Defect) -> SnapshotError {
         match defect {
             Defect::Newer(reason) => {
-                SnapshotError::Newer { path: self.path.to_owned(), reason, needed: None }
+                SnapshotError::Newer { path: self.stored.path.to_owned(), reason, needed: None }
             }
             Defect::Corrupt(reason) => self.corrupt(reason),
         }

@@ -4,11 +4,12 @@ use std::path::{Path, PathBuf};
 
 use lograft_mem_os::MemOs;
 use lograft_os::Os;
-use lograft_types::{ClusterId, EntryId, LogIndex, Member, Membership, NodeId, Revision, Term};
+use lograft_types::{ClusterId, EntryId, LogIndex, Member, Membership, NodeId, Revision, Term, level};
 
 use super::format::{BlockEnd, End, Trailer};
 use super::*;
 
+mod compressed;
 mod crash;
 mod reading;
 mod receiving;
@@ -67,6 +68,7 @@ fn accept_all() -> CheckLines<MemOs> {
     Box::new(|_, _| Ok(()))
 }
 
+/// The snapshot is compressed if its index is odd.
 fn writer(os: &MemOs, number: u64, keys: u64) -> SnapshotWriter<MemOs> {
     let lines = lines(state_lines(number, keys), 7);
     SnapshotWriter::new(
@@ -75,6 +77,7 @@ fn writer(os: &MemOs, number: u64, keys: u64) -> SnapshotWriter<MemOs> {
         SnapshotStream::with_blocks(header(number, keys), lines, BLOCK_BYTES),
         accept_all(),
     )
+    .at_level(if number % 2 == 1 { level::CURRENT } else { level::PREVIOUS })
 }
 
 fn finish(mut writer: SnapshotWriter<MemOs>) -> Result<SnapshotFile<MemOs>, SnapshotError> {

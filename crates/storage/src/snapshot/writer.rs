@@ -6,8 +6,11 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use bytes::{Buf, Bytes};
 use lograft_os::{Os, Output};
+use lograft_types::level::Feature;
 
+use super::compression::Compressor;
 use super::encoder::SnapshotStream;
 use super::error::SnapshotError;
 use super::file::SnapshotFile;
@@ -30,6 +33,13 @@ pub struct SnapshotWriter<O: Os> {
     path: PathBuf,
     temporary: PathBuf,
     contents: SnapshotStream,
+    /// `None` if the file stays plain.
+    compressor: Option<Compressor>,
+    /// The bytes that the next steps write.
+    unwritten: Bytes,
+    /// The snapshot's id, once `unwritten` ends with its last bytes.
+    id: Option<SnapshotId>,
+    stored_bytes: u64,
     check: Option<CheckLines<O>>,
     unsynced_bytes: u64,
     max_unsynced_bytes: u64,
@@ -54,7 +64,7 @@ enum WriterStage<O: Os> {
 pub enum Progress<O: Os> {
     /// More steps are needed.
     More {
-        /// The bytes that this step wrote or read, by which the caller sets its pace.
+        /// The plain bytes that this step encoded or read, by which the caller sets its pace.
         bytes: u64,
     },
     /// The snapshot is complete and verified. A writer has durably renamed it into place; a receiver has not yet.
@@ -87,6 +97,10 @@ impl<O: Os> SnapshotWriter<O> {
             path,
             temporary,
             contents,
+            compressor: None,
+            unwritten: Bytes::new(),
+            id: None,
+            stored_bytes: 0,
             check: Some(check),
             unsynced_bytes: 0,
             max_unsynced_bytes: SYNC_BYTES,
@@ -100,7 +114,14 @@ impl<O: Os> SnapshotWriter<O> {
         Self { max_unsynced_bytes: OFFLINE_SYNC_BYTES, ..self }
     }
 
-    /// How many bytes of the file were written.
+    /// Compresses the file, unless the state's `feature_level` allows a rollback to a release that cannot read that.
+    #[must_use]
+    pub fn at_level(self, feature_level: u32) -> Self {
+        let compressor = Feature::CompressedSnapshots.is_enabled_at(feature_level).then(Compressor::new);
+        Self { compressor, ..self }
+    }
+
+    /// How many plain bytes of the file were encoded.
     pub const fn written_bytes(&self) -> u64 {
         self.contents.bytes()
     }
@@ -110,7 +131,7 @@ impl<O: Os> SnapshotWriter<O> {
         matches!(self.stage, WriterStage::ReadBack(_))
     }
 
-    /// Does the next step: writes about 64 KiB, syncs, reads a block back, renames, or syncs the directory.
+    /// Does the next step: encodes about 64 KiB, writes, syncs, reads a block back, renames, or syncs the directory.
     ///
     /// # Errors
     /// Fails on an I/O error, including a full disk, or if read-back finds corruption. Then call [`Self::abort`].
@@ -134,7 +155,7 @@ impl<O: Os> SnapshotWriter<O> {
             WriterStage::Write(output) => self.write(output),
             WriterStage::Sync(mut output, id) => {
                 output.sync().map_err(io("sync"))?;
-                let size_bytes = self.contents.bytes();
+                let size_bytes = self.stored_bytes;
                 let check = self
                     .check
                     .take()
@@ -170,15 +191,36 @@ impl<O: Os> SnapshotWriter<O> {
 
     /// Writes the next batch of state lines, or the trailer after the last batch.
     fn write(&mut self, mut output: O::Output) -> Result<Progress<O>, SnapshotError> {
-        let mut bytes = Vec::new();
-        let id = self.contents.next(&mut bytes)?;
-        output.append(&bytes).map_err(SnapshotError::io("write", &self.temporary))?;
-        self.unsynced_bytes += bytes.len() as u64;
-        self.stage = match id {
-            None => WriterStage::Write(output),
-            Some(id) => WriterStage::Sync(output, id),
+        let before_bytes = self.contents.bytes();
+        if self.unwritten.is_empty() {
+            self.unwritten = self.encode()?.into();
+        }
+
+        // A frame of data that does not compress is larger than what the log should wait for.
+        let count = self.unwritten.len().min(self.max_unsynced_bytes as usize);
+        output.append(&self.unwritten[..count]).map_err(SnapshotError::io("write", &self.temporary))?;
+        self.unwritten.advance(count);
+        self.stored_bytes += count as u64;
+        self.unsynced_bytes += count as u64;
+        self.stage = match self.id {
+            Some(id) if self.unwritten.is_empty() => WriterStage::Sync(output, id),
+            Some(_) | None => WriterStage::Write(output),
         };
-        Ok(Progress::More { bytes: bytes.len() as u64 })
+        Ok(Progress::More { bytes: self.contents.bytes() - before_bytes })
+    }
+
+    /// Returns the stored bytes that the next lines complete, which may be none.
+    fn encode(&mut self) -> Result<Vec<u8>, SnapshotError> {
+        let mut plain = Vec::new();
+        self.id = self.contents.next(&mut plain)?;
+        let Some(compressor) = &mut self.compressor else { return Ok(plain) };
+
+        let mut stored = Vec::new();
+        compressor.add(&plain, &mut stored);
+        if let Some(id) = self.id {
+            compressor.finish(id, &mut stored);
+        }
+        Ok(stored)
     }
 
     /// Aborts the write and durably removes the temporary file. A snapshot that was already renamed stays.

@@ -90,7 +90,6 @@ impl Disk {
     /// Starts writing a snapshot.
     pub(crate) fn begin_snapshot(&mut self, order: SnapshotOrder) {
         let SnapshotOrder { header, lines, bytes_per_second: _ } = order;
-        let lines = lograft_node::snapshot_lines(lines);
         let writer = lograft_node::snapshot_writer(self.os.clone(), Path::new(DIR), header, lines);
         self.files.writer = Some(writer);
     }

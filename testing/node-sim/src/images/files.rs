@@ -36,7 +36,7 @@ fn header(identity: Identity, last: EntryId) -> SnapshotHeader {
     }
 }
 
-/// Returns a writer for the snapshot up to `last`. It is fed two lines at a time.
+/// Returns a writer for the snapshot up to `last`. It is fed two lines at a time, and compresses at an odd index.
 pub(crate) fn writer(os: &MemOs, dir: &Path, identity: Identity, last: EntryId) -> SnapshotWriter<MemOs> {
     let mut given = 0;
     let lines: Lines = Box::new(move |out| {
@@ -52,6 +52,11 @@ pub(crate) fn writer(os: &MemOs, dir: &Path, identity: Identity, last: EntryId) 
         SnapshotStream::new(header(identity, last), lines),
         Box::new(|_, _| Ok(())),
     )
+    .at_level(if last.index.get() % 2 == 1 {
+        lograft_types::level::CURRENT
+    } else {
+        lograft_types::level::PREVIOUS
+    })
 }
 
 /// Writes the snapshot up to `last`. Panics on any disk error.

@@ -572,8 +572,9 @@ fn written(store: &Store, lines: &[&[u8]]) -> Option<String> {
         out.append(&mut given);
         Ok(())
     });
+    let contents = SnapshotStream::new(SnapshotHeader { keys, ..header(store) }, lines);
     let mut writer =
-        snapshot_writer(os.clone(), Path::new(DIR), SnapshotHeader { keys, ..header(store) }, lines);
+        SnapshotWriter::new(os.clone(), Path::new(DIR), contents, crate::snapshots::file::check_lines());
     loop {
         match writer.step() {
             Ok(Progress::More { .. }) => {}
@@ -643,7 +644,7 @@ fn a_snapshot_with_lines_of_a_newer_version_is_refused_as_newer() {
 fn a_bad_sector_is_an_error() {
     let store = large();
     let os = MemOs::new();
-    let mut writer = snapshot_writer(os.clone(), Path::new(DIR), header(&store), lines(&store));
+    let mut writer = snapshot_writer(os.clone(), Path::new(DIR), header(&store), store.lines());
     let file = loop {
         if let Progress::Done(file) = writer.step().expect("memory does not fail") {
             break file;

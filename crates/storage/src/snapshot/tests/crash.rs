@@ -47,13 +47,16 @@ fn started_again(os: &MemOs) -> MemOs {
 
 #[test]
 fn a_power_cut_at_each_step_of_writing_leaves_the_old_file_or_the_new_one() {
-    let os = MemOs::new();
-    write(&os, 10, 5);
-    os.record();
-    write(&os, 20, 30);
-    let (all, last) = cut_everywhere(&os, &[(10, 5), (20, 30)]);
-    assert_eq!(all, BTreeSet::from([10, 20]));
-    assert_eq!(last, BTreeSet::from([20]), "a file that is done is durable");
+    // The second one is compressed.
+    for new in [20, 21] {
+        let os = MemOs::new();
+        write(&os, 10, 5);
+        os.record();
+        write(&os, new, 30);
+        let (all, last) = cut_everywhere(&os, &[(10, 5), (new, 30)]);
+        assert_eq!(all, BTreeSet::from([10, new]));
+        assert_eq!(last, BTreeSet::from([new]), "a file that is done is durable");
+    }
 }
 
 #[test]
