@@ -57,6 +57,7 @@ pub const fn code(error: &Error) -> Code {
         Reason::ConditionFailed
         | Reason::TxnTooLarge
         | Reason::RequestIdExpired
+        | Reason::RequestTooLate
         | Reason::PartiallyApplied
         | Reason::LeaseFull
         | Reason::NoKeyTtl

@@ -17,7 +17,7 @@ mod write;
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -128,6 +128,8 @@ pub struct RawClient {
     in_use: Arc<AtomicUsize>,
     /// The highest revision seen in any write response.
     seen_revision: Arc<AtomicU64>,
+    /// Whether the cluster has refused a new request id because of its deadline.
+    clock_is_behind: Arc<AtomicBool>,
     /// The cluster that requests are meant for.
     cluster: Arc<known_cluster::KnownCluster>,
     /// The message of the writes that have none of their own.
@@ -176,6 +178,7 @@ impl RawClient {
             request_ids: options.request_ids,
             in_use: Arc::default(),
             seen_revision: Arc::default(),
+            clock_is_behind: Arc::default(),
             cluster: Arc::default(),
             message: None,
             logger: Logger::default(),

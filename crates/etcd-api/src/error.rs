@@ -172,6 +172,7 @@ fn equivalent(error: &Error) -> Option<(Code, &'static str)> {
         | Reason::TxnTooLarge
         | Reason::RequestIdReused
         | Reason::RequestIdExpired
+        | Reason::RequestTooLate
         | Reason::PartiallyApplied
         | Reason::LeaseFull
         | Reason::NoKeyTtl

@@ -55,6 +55,12 @@ pub enum Command {
         /// The last revision to compact (inclusive).
         through: Revision,
     },
+    /// Expires request records by the [deadline](lograft_types::request_id) in their ids, the earliest first, and a few
+    /// thousand at most. Proposed by the leader.
+    ExpireRequests {
+        /// The last deadline to expire (inclusive), in seconds since the Unix epoch.
+        through_s: u64,
+    },
     /// Discards the history before a revision, and the values that this revision replaced.
     Compact {
         /// The oldest revision that stays readable. It must exist, be later than the previous compaction, and not
@@ -224,6 +230,7 @@ impl Command {
             Self::Access(AccessChange::Federation(_)) => Some(Feature::Federation),
             Self::Access(AccessChange::ChangePassword { .. }) => Some(Feature::OwnPassword),
             Self::Noop => Some(Feature::Noop),
+            Self::ExpireRequests { .. } => Some(Feature::RequestDeadlines),
             Self::Compact { purge: true, .. } => Some(Feature::Purge),
             Self::Access(AccessChange::AddRootToken { .. }) => Some(Feature::RootTokenOnce),
             Self::Set { .. }
@@ -266,6 +273,7 @@ impl Command {
             Self::Txn(_)
             | Self::Noop
             | Self::CompactTombstones { .. }
+            | Self::ExpireRequests { .. }
             | Self::Compact { .. }
             | Self::LimitHistory { .. }
             | Self::EvictHistory { .. }
@@ -287,6 +295,7 @@ impl Command {
         match self {
             Self::Noop
             | Self::CompactTombstones { .. }
+            | Self::ExpireRequests { .. }
             | Self::EvictHistory { .. }
             | Self::Bump { .. }
             | Self::Upgrade { .. }
@@ -311,7 +320,11 @@ impl Command {
     /// whose size is bounded.
     pub fn only_deletes(&self) -> bool {
         match self {
-            Self::Delete { .. } | Self::Revoke { .. } | Self::Noop | Self::CompactTombstones { .. } => true,
+            Self::Delete { .. }
+            | Self::Revoke { .. }
+            | Self::Noop
+            | Self::CompactTombstones { .. }
+            | Self::ExpireRequests { .. } => true,
             // Deleted values free their disk space only when they leave the history.
             Self::Compact { .. } | Self::EvictHistory { .. } | Self::LimitHistory { .. } => true,
             Self::Txn(txn) => txn.only_deletes(),
@@ -356,6 +369,7 @@ impl Command {
             Self::Grant { label, .. } => label.as_ref().map_or(0, |label| label.name.len()),
             Self::Noop
             | Self::CompactTombstones { .. }
+            | Self::ExpireRequests { .. }
             | Self::Compact { .. }
             | Self::LimitHistory { .. }
             | Self::EvictHistory { .. }

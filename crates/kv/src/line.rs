@@ -42,6 +42,8 @@ pub(crate) enum Line<'a, K, V> {
     LeaseClock(u64),
     /// A lease.
     Lease(LeaseId, Lease),
+    /// Request records with a deadline up to this Unix time in seconds may have expired.
+    ExpiredDeadline(u64),
     /// The user with this hash has no request records up to this revision; [`ANY_USER`] applies to all users.
     ExpiredRequests(u64, Revision),
     /// The deduplication record of an applied request.
@@ -109,6 +111,12 @@ struct ExpiredRequestsLine {
     through: Revision,
     #[serde(default, skip_serializing_if = "is_default")]
     user: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ExpiredDeadlineLine {
+    forgotten_deadline_s: u64,
 }
 
 /// A [`Lease`] with its id. With `flatten`, serde would report a missing field before an unknown one.
@@ -241,6 +249,8 @@ pub(crate) enum SortKey {
     LeaseClock,
     /// A lease.
     Lease(LeaseId),
+    /// The deadline up to which request records have expired.
+    ExpiredDeadline,
     /// The revision up to which a user's request records have expired.
     ExpiredRequests(u64),
     /// A request.
@@ -263,6 +273,7 @@ impl<K: Deref<Target = [u8]> + Clone + Into<Key>, V: Borrow<StoredValue>> Line<'
             Self::Tombstone(key, _) => SortKey::Tombstone(key.clone().into()),
             Self::LeaseClock(_) => SortKey::LeaseClock,
             Self::Lease(id, _) => SortKey::Lease(*id),
+            Self::ExpiredDeadline(_) => SortKey::ExpiredDeadline,
             Self::ExpiredRequests(user, _) => SortKey::ExpiredRequests(*user),
             Self::Request(record) => SortKey::Request(record.index),
             Self::History(_) => SortKey::History,
@@ -285,7 +296,11 @@ impl<K: Deref<Target = [u8]> + Clone + Into<Key>, V: Borrow<StoredValue>> Line<'
                 .max(settings.retention.last_revision()),
             Self::Change(change) => change.revision,
             Self::Lease(_, lease) => lease.granted_revision,
-            Self::Cluster(_) | Self::LeaseClock(_) | Self::Access(_) | Self::Schema(_) => Revision::new(0),
+            Self::Cluster(_)
+            | Self::LeaseClock(_)
+            | Self::ExpiredDeadline(_)
+            | Self::Access(_)
+            | Self::Schema(_) => Revision::new(0),
             Self::Pair(_, stored) => stored.borrow().mod_revision,
         }
     }
@@ -296,7 +311,7 @@ impl<K: Deref<Target = [u8]> + Clone + Into<Key>, V: Borrow<StoredValue>> Line<'
             Self::Cluster(cluster) => cluster.feature_level() <= level::BASE,
             Self::Access(access) => is_default::<Access>(access),
             Self::CompactedThrough(revision) | Self::ExpiredRequests(_, revision) => *revision == NEVER,
-            Self::LeaseClock(clock_ms) => *clock_ms == 0,
+            Self::LeaseClock(time) | Self::ExpiredDeadline(time) => *time == 0,
             Self::History(settings) => is_default(settings),
             Self::Schema(_)
             | Self::Tombstone(..)
@@ -322,6 +337,9 @@ impl<K: Deref<Target = [u8]> + Clone + Into<Key>, V: Borrow<StoredValue>> Line<'
             }
             Self::LeaseClock(lease_clock_ms) => append_value(LeaseClockLine { lease_clock_ms }, out),
             Self::Lease(id, ref lease) => append_value(LeaseLine::new(id, lease.clone()), out),
+            Self::ExpiredDeadline(forgotten_deadline_s) => {
+                append_value(ExpiredDeadlineLine { forgotten_deadline_s }, out)
+            }
             Self::ExpiredRequests(user, through) => append_value(ExpiredRequestsLine { through, user }, out),
             Self::Request(ref record) => append_value(record, out),
             Self::History(ref settings) => append_value(settings, out),

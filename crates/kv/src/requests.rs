@@ -9,7 +9,10 @@
 //! When the table is full, the oldest records expire, except those of users within their reservation
 //! ([`Reservations`]). A request may carry the revision that its client had seen when it first sent the request. If
 //! records from that time may have expired, the request is refused, so that it is never applied twice.
+//!
+//! A record also expires some time after the deadline in its id, if that has one: see [`deadlines`].
 
+mod deadlines;
 mod reservations;
 
 use std::borrow::Cow;
@@ -102,6 +105,10 @@ pub(crate) struct Requests {
     by_id: ById,
     /// The records in log order, in blocks of [`BLOCK_ENTRIES`] entries, keyed by big-endian block number.
     blocks: OrderedMap<Arc<[RequestRecord]>>,
+    /// The blocks in `blocks` that have a record with a deadline: see [`deadlines::block_key`].
+    by_deadline: OrderedMap<()>,
+    /// The latest deadline of a record that has expired because of it; 0 if none has.
+    expired_deadline_s: u64,
     /// The records of the newest block, which is not in `blocks` yet.
     newest: Arc<Vec<RequestRecord>>,
     reservations: Arc<Reservations>,
@@ -190,6 +197,7 @@ impl Requests {
             found.is_some_and(|record| *record.id == **id)
         };
         mark.ids.iter().any(is_done)
+            || self.is_too_late(&mark.ids[0])
             || mark.issued.is_some_and(|issued| issued <= self.expired_through_for(&mark.ids[0]))
     }
 
@@ -234,7 +242,9 @@ impl Requests {
         let expired_through =
             self.expired_through().map(|(user, revision)| Line::ExpiredRequests(user, revision));
         let requests = self.after(LogIndex::ZERO).map(RequestRecord::line);
-        expired_through.chain(requests).map(|line| {
+        let deadline =
+            [Line::ExpiredDeadline(self.expired_deadline_s)].into_iter().filter(|line| !line.is_omitted());
+        deadline.chain(expired_through).chain(requests).map(|line| {
             let mut bytes = Vec::new();
             line.append_to(&mut bytes);
             bytes
@@ -310,9 +320,8 @@ impl Requests {
         if let Some(first) = self.newest.first()
             && first.block() != record.block()
         {
-            let number = first.block().to_be_bytes();
             let full = std::mem::take(&mut self.newest);
-            self.blocks.insert(&number, Arc::from(Arc::unwrap_or_clone(full)));
+            self.insert_block(Arc::unwrap_or_clone(full));
         }
         let hash = id_hash(&record.id);
         let line = Totals::of(&record.line());
@@ -347,25 +356,46 @@ impl Requests {
     /// outside the newest block.
     fn expire_oldest(&mut self) -> bool {
         let Some(block) = self.reservations.oldest_beyond() else { return false };
-        let Some(oldest) = self.blocks.remove(&block.to_be_bytes()) else { return false };
+        let Some(oldest) = self.remove_block(block) else { return false };
         let (spared, expired): (Vec<_>, Vec<_>) =
             oldest.iter().partition(|record| self.reservations.is_within(record.user()));
-        if !spared.is_empty() {
-            self.blocks.insert(&block.to_be_bytes(), spared.into_iter().cloned().collect());
-        }
-        self.len -= expired.len();
-        for record in &expired {
-            let hash = id_hash(&record.id);
-            let line = Totals::of(&record.line());
-            self.totals.subtract(line);
-            Arc::make_mut(&mut self.reservations).remove(hash.1, block, line.size_bytes);
-            self.by_id().remove(&hash);
-        }
+        self.forget(&expired);
+        self.insert_block(spared.into_iter().cloned().collect());
         let newest: BTreeMap<_, _> = expired.iter().map(|record| (record.user(), record.revision)).collect();
         for (user, through) in newest {
             self.set_expired_through(user, through);
         }
         true
+    }
+
+    /// Adds the records of one block to the indexes of blocks, unless there are none.
+    fn insert_block(&mut self, records: Vec<RequestRecord>) {
+        let Some(first) = records.first() else { return };
+        if let Some(key) = deadlines::block_key(&records) {
+            self.by_deadline.insert(&key, ());
+        }
+        self.blocks.insert(&first.block().to_be_bytes(), records.into());
+    }
+
+    /// Reverts [`Self::insert_block`].
+    fn remove_block(&mut self, block: u64) -> Option<Arc<[RequestRecord]>> {
+        let records = self.blocks.remove(&block.to_be_bytes())?;
+        if let Some(key) = deadlines::block_key(&records) {
+            self.by_deadline.remove(&key);
+        }
+        Some(records)
+    }
+
+    /// Takes the records of a removed block out of the totals, the reservations and the index of ids.
+    fn forget(&mut self, records: &[&RequestRecord]) {
+        self.len -= records.len();
+        for record in records {
+            let hash = id_hash(&record.id);
+            let line = Totals::of(&record.line());
+            self.totals.subtract(line);
+            Arc::make_mut(&mut self.reservations).remove(hash.1, record.block(), line.size_bytes);
+            self.by_id().remove(&hash);
+        }
     }
 
     /// Raises the revision up to which this user's records may have expired to at least `through`.

@@ -273,6 +273,11 @@ impl Store {
         self.requests.may_have_applied(request)
     }
 
+    /// Whether a [`Command::ExpireRequests`](crate::Command::ExpireRequests) up to this deadline would remove a record.
+    pub fn has_requests_until(&self, through_s: u64) -> bool {
+        self.is_enabled(Feature::RequestDeadlines) && self.requests.first_due(through_s).is_some()
+    }
+
     /// Rebuilds a clone's request id index ahead of time, so that the next request need not wait for it.
     pub fn index_requests(&mut self) {
         self.requests.index();

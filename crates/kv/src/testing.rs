@@ -251,6 +251,7 @@ pub(crate) fn history() -> impl Strategy<Value = Vec<Command>> {
                     command,
                     Command::Noop
                         | Command::CompactTombstones { .. }
+                        | Command::ExpireRequests { .. }
                         | Command::Checkpoint(_)
                         | Command::Upgrade { .. }
                         | Command::Publish(_)
@@ -334,6 +335,7 @@ pub(crate) fn steps() -> impl Strategy<Value = Vec<Step>> {
                     command,
                     Command::Noop
                         | Command::CompactTombstones { .. }
+                        | Command::ExpireRequests { .. }
                         | Command::Checkpoint(_)
                         | Command::Bump { .. }
                         | Command::Upgrade { .. }

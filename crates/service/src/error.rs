@@ -384,6 +384,12 @@ impl From<&Refusal> for Error {
                 );
                 return Self::new(Reason::RequestIdExpired, message).with_outcome(WriteOutcome::Unknown);
             }
+            Refusal::TooLate => {
+                let message = "outcome unknown: the deadline in this request id has long passed, so the cluster no \
+                               longer knows whether an earlier attempt was applied. This attempt changed nothing. If \
+                               it was the first, check the clocks of the client and the leader";
+                return Self::new(Reason::RequestTooLate, message).with_outcome(WriteOutcome::Unknown);
+            }
         };
         error.not_applied()
     }

@@ -154,6 +154,7 @@ fn command_name(command: &Command) -> &'static str {
         Command::LimitHistory { .. } => "SetLimit",
         Command::Noop
         | Command::CompactTombstones { .. }
+        | Command::ExpireRequests { .. }
         | Command::EvictHistory { .. }
         | Command::Bump { .. }
         | Command::Upgrade { .. }

@@ -24,6 +24,7 @@ pub mod mismatch;
 mod names;
 mod quoting;
 mod reason;
+pub mod request_id;
 pub mod schema_text;
 pub mod secret;
 pub mod shell;

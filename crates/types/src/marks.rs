@@ -104,6 +104,7 @@ marks! {
     // Watches.
     WatchDiffSent: "a watch is sent a diff because the events since its revision were compacted",
     WatchReset: "a watch is reset because tombstones that it has not seen were compacted",
+    RequestsExpired: "an entry expires request records whose deadline has passed",
     TombstonesCompacted: "an entry compacts old tombstones on all nodes",
     HistoryValuesDropped: "the history drops the old values of a revision, and keeps its records",
     HistoryEvicted: "the history's log evicts its oldest revision",
@@ -147,6 +148,7 @@ marks! {
     RollStarted: "recovery finds that a node crashed while writing the first record of a new log segment",
     UnfinishedSegment: "recovery finds a log segment whose preallocation was interrupted by a crash",
     SegmentRolled: "the log rolls over to its next segment",
+    SegmentShrunk: "a segment is smaller than the one before it",
     SegmentEnlarged: "a log segment larger than the usual size is preallocated",
     StartNotSynced: "recovery finds that a node crashed before the first record of its log was durable",
     InstallFinished: "recovery finds that a node crashed after installing a snapshot, but before resetting its log",

@@ -78,6 +78,8 @@ reasons! {
     RequestIdReused = "REQUEST_ID_REUSED",
     /// The request id has expired, so the cluster cannot determine whether it applied the request.
     RequestIdExpired = "REQUEST_ID_EXPIRED",
+    /// The deadline in the request id has long passed. This attempt was not applied, but an earlier one may have been.
+    RequestTooLate = "REQUEST_TOO_LATE",
     /// An earlier attempt of this DeleteRange, with the same request id and a limit, has already deleted other keys.
     PartiallyApplied = "PARTIALLY_APPLIED",
     /// The lease has expired, was revoked or was never granted.

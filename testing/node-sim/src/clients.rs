@@ -12,7 +12,7 @@ use lograft_kv::{
     Ordering, Outcome, Page, Refusal, RequestId, Role, Selection, Sort, Txn, UserRef,
 };
 use lograft_node::{ClientRequest, ClientResponse, ClientToken, Consistency, RequestError, ResponseBody};
-use lograft_types::{LeaseId, Revision};
+use lograft_types::{LeaseId, Revision, request_id};
 
 use super::history::{Action, History, actions};
 use super::model::Model;
@@ -53,6 +53,8 @@ pub(super) struct Clients {
     /// that.
     pub(super) flipped_key: Option<&'static [u8]>,
     pub(super) history: History,
+    /// The Unix time, for the deadlines in request ids.
+    pub(super) now_s: u64,
     /// The newest revision read from each node since its last start.
     read_at: BTreeMap<usize, Revision>,
     waiting: BTreeMap<ClientToken, OpenRequest>,
@@ -85,6 +87,7 @@ impl Clients {
             keys: scenario.keys,
             flipped_key: None,
             history: History::default(),
+            now_s: 0,
             read_at: BTreeMap::new(),
             waiting: BTreeMap::new(),
             seen_revision: Revision::EMPTY_STORE,
@@ -301,10 +304,12 @@ impl Clients {
             return ClientRequest::Write(command);
         }
         let issued = Some(self.seen_revision).filter(|_| self.chance.percent(50));
-        ClientRequest::Write(Command::Idempotent(
-            RequestId { id: token.0.to_string(), issued },
-            Box::new(command),
-        ))
+        let id = if token.0.is_multiple_of(3) {
+            token.0.to_string()
+        } else {
+            request_id::with_deadline(self.now_s + token.0 % 2, u128::from(token.0) << 48)
+        };
+        ClientRequest::Write(Command::Idempotent(RequestId { id, issued }, Box::new(command)))
     }
 
     /// A Set whose value no other request writes.
@@ -549,9 +554,14 @@ impl Clients {
 }
 
 /// Whether a response leaves the request's outcome open: auth rejected it (a retry may be allowed), or the original
-/// response was too long to be stored.
+/// response was too long to be stored, or has expired.
 fn is_denied(effect: &Effect) -> bool {
-    matches!(effect, Effect::Refused(Refusal::Unauthenticated | Refusal::Forbidden | Refusal::TooOld { .. }))
+    matches!(
+        effect,
+        Effect::Refused(
+            Refusal::Unauthenticated | Refusal::Forbidden | Refusal::TooOld { .. } | Refusal::TooLate
+        )
+    )
 }
 
 pub(super) fn is_authenticated(command: &Command) -> bool {
@@ -600,6 +610,7 @@ fn writes(command: &Command, keys: u64) -> Vec<(Bytes, Option<Bytes>)> {
         | Command::Annotated(_, command) => writes(command, keys),
         Command::Noop
         | Command::CompactTombstones { .. }
+        | Command::ExpireRequests { .. }
         | Command::Compact { .. }
         | Command::LimitHistory { .. }
         | Command::EvictHistory { .. }

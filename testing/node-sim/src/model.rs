@@ -12,6 +12,7 @@ use lograft_kv::{
     KeyRange, KeyValue, Op, OpEffect, Operand, Ordering, Outcome, Page, Refusal, Selection, Sort, Txn,
     TxnEffect, UserRef, VersionedValue,
 };
+use lograft_types::request_id::deadline_s;
 use lograft_types::{LeaseId, LogIndex, Revision};
 
 /// The state that bounds and dates the history.
@@ -44,7 +45,9 @@ pub(super) struct Model {
     /// The user that owns each lease, for leases granted with auth enabled.
     owners: BTreeMap<LeaseId, String>,
     /// The command and stored outcome of each idempotent request, by request id.
-    requests: BTreeMap<String, (Command, Outcome)>,
+    requests: BTreeMap<String, (Command, Outcome, LogIndex)>,
+    /// The latest deadline of a request that was removed from `requests`.
+    expired_deadline_s: u64,
     /// The leases that have ended since the last call of `take_ended`.
     ended: Vec<LeaseEnd>,
     /// The history of the auth state: the initial state, then one per change.
@@ -73,6 +76,7 @@ impl Model {
             leases: BTreeMap::new(),
             owners: BTreeMap::new(),
             requests: BTreeMap::new(),
+            expired_deadline_s: 0,
             ended: Vec::new(),
             auth: vec![Access::default()],
             changed_by: BTreeMap::new(),
@@ -175,6 +179,7 @@ impl Model {
             command,
             Command::Noop
                 | Command::CompactTombstones { .. }
+                | Command::ExpireRequests { .. }
                 | Command::EvictHistory { .. }
                 | Command::Bump { .. }
                 | Command::Upgrade { .. }
@@ -217,6 +222,7 @@ impl Model {
             }
             Command::Noop
             | Command::CompactTombstones { .. }
+            | Command::ExpireRequests { .. }
             | Command::EvictHistory { .. }
             | Command::Bump { .. }
             | Command::Upgrade { .. }
@@ -244,8 +250,13 @@ impl Model {
         let outcome = match inner {
             // Request ids are scoped per user, but only one simulated user sends them, so the model ignores the scope.
             Command::Idempotent(once, inner) => match self.requests.get(&once.id) {
-                Some((first, outcome)) if *first == **inner => outcome.clone(),
+                Some((first, outcome, _)) if *first == **inner => outcome.clone(),
                 Some(_) => panic!("simulated clients use an id for one request"),
+                None if deadline_s(&once.id)
+                    .is_some_and(|deadline_s| deadline_s <= self.expired_deadline_s) =>
+                {
+                    Outcome { revision: self.revision, effect: Effect::Refused(Refusal::TooLate) }
+                }
                 None => {
                     let outcome = self.apply_new(index, user, inner);
                     let mut remembered = outcome.clone();
@@ -253,7 +264,7 @@ impl Model {
                         let expired_through = outcome.revision;
                         remembered.effect = Effect::Refused(Refusal::TooOld { expired_through });
                     }
-                    self.requests.insert(once.id.clone(), ((**inner).clone(), remembered));
+                    self.requests.insert(once.id.clone(), ((**inner).clone(), remembered, index));
                     outcome
                 }
             },
@@ -273,6 +284,7 @@ impl Model {
         let time_ms = retention.time_ms;
         match (command, &effect) {
             (Command::Access(change), Effect::Noted) => self.change_auth(change),
+            (Command::ExpireRequests { through_s }, Effect::Noted) => self.expire_requests(*through_s),
             (Command::Compact { revision, purge }, Effect::Noted) => {
                 if *purge {
                     retention.purged = *revision;
@@ -308,11 +320,23 @@ impl Model {
         Outcome { revision: self.revision, effect }
     }
 
+    /// Removes the requests with a deadline up to `through_s`, except those of the last 32 entries that have any. No run
+    /// has so many that one command leaves a part of them.
+    fn expire_requests(&mut self, through_s: u64) {
+        let newest_block = self.requests.values().map(|(_, _, index)| index.get() / 32).max();
+        let is_due = |id: &str| deadline_s(id).is_some_and(|deadline_s| deadline_s <= through_s);
+        let expired = self
+            .requests
+            .extract_if(.., |id, (_, _, index)| Some(index.get() / 32) < newest_block && is_due(id));
+        self.expired_deadline_s =
+            expired.filter_map(|(id, _)| deadline_s(&id)).fold(self.expired_deadline_s, u64::max);
+    }
+
     /// Drops the stored responses up to a revision that have a value which is no longer current.
     fn purge_responses(&mut self, through: Revision) {
         let mut requests = std::mem::take(&mut self.requests);
         let is_old = |pair: &KeyValue| self.get(&pair.key, self.revision) != Some(&pair.stored);
-        for (_, outcome) in requests.values_mut() {
+        for (_, outcome, _) in requests.values_mut() {
             if outcome.revision <= through && outcome.effect.returns_value(&is_old) {
                 outcome.effect = Effect::Refused(Refusal::TooOld { expired_through: outcome.revision });
             }
@@ -445,6 +469,7 @@ impl<'m> Trial<'m> {
             },
             Command::Noop
             | Command::CompactTombstones { .. }
+            | Command::ExpireRequests { .. }
             | Command::EvictHistory { .. }
             | Command::LimitHistory { .. }
             | Command::Checkpoint(_)

@@ -520,6 +520,7 @@ impl<'t> World<'t> {
             let has_long_timeout = self.clients.chance().percent(20);
             let timeout_ms = self.clients.chance().between(10, self.scenario.request_timeout_ms);
             let timeout_ms = if has_long_timeout { LONG_TIMEOUT_MS } else { timeout_ms };
+            self.clients.now_s = (START_TIME_MS + self.now_us / 1000) / 1000;
             let request = self.clients.draw(token, &self.checks.model, &self.scenario);
             if self.machines[at].node.is_some() {
                 self.send_client_request(at, token, request, timeout_ms);
@@ -617,6 +618,7 @@ impl<'t> World<'t> {
                 min_snapshot_bytes: scenario.min_snapshot_bytes,
                 max_log_growth_bytes: scenario.max_log_growth_bytes,
                 tombstone_retention_ms: scenario.tombstone_retention_ms,
+                request_margin_ms: 500,
                 long_entry_keys: 2,
                 // A window of a few writes keeps the write queue busy.
                 write_window: if scenario.seed % 4 == 1 { 4096 } else { Tuning::default().write_window },

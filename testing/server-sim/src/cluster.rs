@@ -205,6 +205,7 @@ impl Cluster {
             NodeSettings { max_segment_bytes: 128 << 10, snapshot_count: 40, ..NodeSettings::default() };
         let tuning = Tuning {
             min_snapshot_bytes: 2 << 10,
+            request_margin_ms: 2_000,
             tombstone_retention_ms: TOMBSTONE_AGE_MS,
             long_entry_keys: chance.pick(&[2, 5_000]),
             entry_cache_bytes: chance.pick(&[1 << 10, 1 << 20]),

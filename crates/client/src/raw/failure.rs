@@ -110,6 +110,11 @@ impl Failure {
         self.status().and_then(reason) == Some(Reason::RateLimited)
     }
 
+    /// Whether the cluster has refused the request for the deadline in its id.
+    pub(super) fn is_too_late(&self) -> bool {
+        self.status().and_then(reason) == Some(Reason::RequestTooLate)
+    }
+
     /// Whether the cluster's feature level is too low, which can last for days.
     pub(super) fn needs_upgrade(&self) -> bool {
         self.status().and_then(reason) == Some(Reason::UpgradeRequired)

@@ -1,13 +1,13 @@
 //! Writes and their retries. A write is applied at most once, however often it is sent.
 
 use std::cell::Cell;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use lograft_types::lock_key;
+use lograft_types::{lock_key, request_id};
 use prost::Message;
 use tokio::time::Instant;
 
@@ -101,6 +101,16 @@ fn draw_lease_id(is_ordered: bool) -> u64 {
     }
     let steps = wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros() as u64 / 128;
     (steps << RANDOM_BITS | rand::random_range(1..1 << RANDOM_BITS)) & i64::MAX as u64
+}
+
+/// Returns an id that lets the cluster forget the write some time after `deadline`.
+fn draw_request_id(deadline: Instant, clock_is_behind: &AtomicBool) -> String {
+    if clock_is_behind.load(Ordering::Relaxed) {
+        return request_id::without_deadline(rand::random());
+    }
+    let now = wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let end = now.saturating_add(deadline.saturating_duration_since(Instant::now()));
+    request_id::with_deadline(end.as_secs().saturating_add(1), rand::random())
 }
 
 impl Write for &mut DrawnGrant {
@@ -340,6 +350,7 @@ struct Attempts<'a> {
     was_rejected: bool,
     /// The error of the last attempt that may have been applied.
     unknown: Option<Cause>,
+    clock_is_behind: &'a AtomicBool,
     logger: &'a Logger,
 }
 
@@ -351,7 +362,7 @@ impl<'a> Attempts<'a> {
         if let Some((id, _)) = message.mark() {
             if id.is_empty() && client.request_ids {
                 is_marked_here = true;
-                *id = format!("{:032x}", rand::random::<u128>());
+                *id = draw_request_id(deadline, &client.clock_is_behind);
             }
             is_repeatable = !id.is_empty();
         }
@@ -366,6 +377,7 @@ impl<'a> Attempts<'a> {
             shortened_since: None,
             was_rejected: false,
             unknown: None,
+            clock_is_behind: &client.clock_is_behind,
             logger: &client.logger,
         }
     }
@@ -405,6 +417,14 @@ impl<'a> Attempts<'a> {
             _ if self.has_timed_out_in_queue(failure) && has_time => {
                 self.was_rejected = true;
                 self.attempt_timeout *= 2;
+            }
+            // No attempt was applied, so the write can start over with an id that does not depend on this clock.
+            _ if failure.is_too_late() && self.is_marked_here && self.unknown.is_none() && has_time => {
+                self.clock_is_behind.store(true, Ordering::Relaxed);
+                if let Some((id, _)) = self.message.mark() {
+                    *id = request_id::without_deadline(rand::random());
+                }
+                self.was_rejected = true;
             }
             // If the attempt was applied, the cluster deduplicates the retry.
             Error::UnknownOutcome(why) if self.is_repeatable && !failure.is_final() && has_time => {

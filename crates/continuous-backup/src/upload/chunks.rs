@@ -119,6 +119,7 @@ fn is_housekeeping(entry: &Entry) -> bool {
             Ok(Command::Checkpoint(_)
                 | Command::Publish(_)
                 | Command::Noop
-                | Command::CompactTombstones { .. })
+                | Command::CompactTombstones { .. }
+                | Command::ExpireRequests { .. })
         )
 }

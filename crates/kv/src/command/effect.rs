@@ -97,6 +97,8 @@ pub enum Refusal {
         #[serde(rename = "forgotten")]
         expired_through: Revision,
     },
+    /// The request may already have been applied: records with its id's deadline have expired.
+    TooLate,
     /// Auth is enabled, and the command has no valid user.
     #[serde(rename = "nobody")]
     Unauthenticated,

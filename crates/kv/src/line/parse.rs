@@ -9,7 +9,8 @@ use serde::de::DeserializeOwned;
 use super::field::Field;
 use super::parse_change::{change_error, take_change, take_field};
 use super::{
-    AccessLine, CompactedThroughLine, ExpiredRequestsLine, LeaseClockLine, LeaseLine, Line, OwnedLine,
+    AccessLine, CompactedThroughLine, ExpiredDeadlineLine, ExpiredRequestsLine, LeaseClockLine, LeaseLine,
+    Line, OwnedLine,
 };
 use crate::command::effect::VersionedValue;
 use crate::map::key::Key;
@@ -193,6 +194,8 @@ fn parse_other(lines: &[u8], number: u64) -> Result<ParsedLine, LineError> {
             parse_json(line).map(|LeaseClockLine { lease_clock_ms }| Line::LeaseClock(lease_clock_ms))
         }
         Some("lease") => parse_lease(line),
+        Some("forgotten_deadline_s") => parse_json(line)
+            .map(|ExpiredDeadlineLine { forgotten_deadline_s }| Line::ExpiredDeadline(forgotten_deadline_s)),
         Some("forgotten_requests") => {
             parse_json(line).map(|ExpiredRequestsLine { through, user }| Line::ExpiredRequests(user, through))
         }

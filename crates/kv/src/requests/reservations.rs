@@ -51,7 +51,7 @@ impl Reservations {
         self.users.entry(user).and_modify(|usage| usage.bytes = usage.bytes - old_bytes + new_bytes);
     }
 
-    /// Accounts for an expired record. All of the user's other records in the block must expire with it.
+    /// Accounts for an expired record. If the user has others left in the block, [`Self::keep`] must follow.
     pub(super) fn remove(&mut self, user: u64, block: u64, bytes: u64) {
         self.blocks.remove(&block_key(user, block));
         let usage = self
@@ -63,6 +63,11 @@ impl Reservations {
         if usage.requests == 0 {
             self.users.remove(&user);
         }
+    }
+
+    /// Records that the user still has a record in a block from which others have expired.
+    pub(super) fn keep(&mut self, user: u64, block: u64) {
+        self.blocks.insert(&block_key(user, block), ());
     }
 
     /// Whether the user is within their reservation. The user must have at least one record.

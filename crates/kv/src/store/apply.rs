@@ -242,6 +242,10 @@ impl Store {
                 self.tombstones.compact(through.min(self.history.floor()));
                 Effect::Noted
             }
+            Command::ExpireRequests { through_s } => {
+                self.touched_keys += self.requests.expire_deadlines(through_s);
+                Effect::Noted
+            }
             Command::Compact { revision, purge } => self.compact(revision, purge.then_some(index)),
             Command::EvictHistory { through } => {
                 self.touched_keys += self.history.evict(through);
@@ -425,6 +429,9 @@ impl Store {
         if let Some(done) = done.or_else(|| self.outcome_before_auth_toggle(user, request_id, digest)) {
             mark!(RequestDeduplicated);
             return done.unwrap_or_else(|OtherRequest| refused(Refusal::OtherRequest));
+        }
+        if self.requests.is_too_late(&id) {
+            return refused(Refusal::TooLate);
         }
         let expired_through = self.requests.expired_through_for(&id);
         if request_id.issued.is_some_and(|issued| issued <= expired_through) {

@@ -213,6 +213,7 @@ impl Access {
             // Only the leader proposes these commands, and without a user.
             Command::Noop
             | Command::CompactTombstones { .. }
+            | Command::ExpireRequests { .. }
             | Command::EvictHistory { .. }
             | Command::Bump { .. }
             | Command::Upgrade { .. }

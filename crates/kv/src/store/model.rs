@@ -151,7 +151,9 @@ impl Model {
                 Some(refusal) => Effect::Refused(refusal),
                 None => Effect::Txn(self.run_txn(user, txn, &before)),
             },
-            Command::Noop | Command::CompactTombstones { .. } => Effect::Noted,
+            Command::Noop | Command::CompactTombstones { .. } | Command::ExpireRequests { .. } => {
+                Effect::Noted
+            }
             &Command::Compact { revision, purge }
                 if revision < self.past.compacted.max(self.past.restored)
                     || revision == if purge { self.past.purged } else { self.past.compacted } =>
@@ -276,6 +278,7 @@ impl Model {
             command,
             Command::Noop
                 | Command::CompactTombstones { .. }
+                | Command::ExpireRequests { .. }
                 | Command::EvictHistory { .. }
                 | Command::Bump { .. }
                 | Command::Upgrade { .. }
@@ -331,6 +334,7 @@ impl Model {
             }
             Command::Noop
             | Command::CompactTombstones { .. }
+            | Command::ExpireRequests { .. }
             | Command::EvictHistory { .. }
             | Command::Bump { .. }
             | Command::Upgrade { .. }

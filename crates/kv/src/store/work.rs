@@ -161,6 +161,7 @@ impl Store {
             | Command::Idempotent(_, command)
             | Command::Annotated(_, command) => self.command_work(command, max_work, change_work),
             Command::Noop
+            | Command::ExpireRequests { .. }
             | Command::Set { .. }
             | Command::Delete { .. }
             | Command::Publish(_)

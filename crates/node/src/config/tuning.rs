@@ -42,6 +42,10 @@ pub struct Tuning {
     ///
     /// One week: a client that was offline over a holiday can still resume its watch.
     pub tombstone_retention_ms: u64,
+    /// How long the record of a request is kept after the deadline in its id, in milliseconds. At least 5.
+    ///
+    /// Five minutes: a client whose clock is behind by less notices nothing.
+    pub request_margin_ms: u64,
     /// The tolerated difference in clock rate between machines. The leader extends each lease by this percentage.
     ///
     /// 1%: the rates of real clocks differ by less than 0.1%, even while NTP is slewing one of them.
@@ -63,6 +67,7 @@ impl Default for Tuning {
             write_window: MIB as u64,
             entry_cache_bytes: 16 * MIB,
             tombstone_retention_ms: 7 * 24 * 3_600_000,
+            request_margin_ms: 300_000,
             clock_drift_percent: 1,
             backup_stall: Duration::from_secs(30),
             watch_progress: Duration::from_secs(10),

@@ -1,6 +1,7 @@
 //! Tests of the node's event handling.
 
 mod apply;
+mod expiry;
 mod handover;
 mod history;
 mod identity;
@@ -15,7 +16,6 @@ mod rejoin;
 mod replication;
 mod snapshots;
 mod stale_directory;
-mod tombstone_expiry;
 mod write_queue;
 
 use bytes::Bytes;

@@ -79,6 +79,7 @@ fn is_useful(store: &Store, command: &Command) -> bool {
         Command::Set { .. }
         | Command::Noop
         | Command::CompactTombstones { .. }
+        | Command::ExpireRequests { .. }
         | Command::EvictHistory { .. }
         | Command::Bump { .. }
         | Command::Upgrade { .. }

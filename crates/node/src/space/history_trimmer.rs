@@ -1,4 +1,4 @@
-//! Decides when the leader trims the history.
+//! Decides when the leader trims the history, the tombstones and the request records.
 //!
 //! The store keeps its history within its size limits as it applies entries. But it has no clock, disk or settings, so
 //! all other trimming needs a command. Each [`Trigger`] yields at most one: the first of these that is due.
@@ -8,6 +8,7 @@
 //! | tick | tombstones are past their retention | `CompactTombstones` |
 //! | tick | automatic compaction is due | `Compact` |
 //! | tick | revisions are older than [`AutoCompaction::AtLeast`] keeps | `EvictHistory` |
+//! | tick | the deadlines of request ids have long passed | `ExpireRequests` |
 //! | tick | the store has history to evict, but no entry to apply | a no-op, which carries the time |
 //! | disk | keys were deleted on a full disk, and their values fill the history | `EvictHistory`, all of it |
 //! | disk | space is short, and recent revisions make the history large | `EvictHistory`, the older half |
@@ -97,6 +98,10 @@ impl HistoryTrimmer {
                 {
                     return Some(command);
                 }
+                let through_s = expired_deadline_s(wall_clock_ms, tuning.request_margin_ms);
+                if may_compact && store.has_requests_until(through_s) {
+                    return Some(Command::ExpireRequests { through_s });
+                }
                 (is_idle && store.is_eviction_due(wall_clock_ms)).then_some(Command::Noop)
             }
             Trigger::Disk { needs_space, missing_bytes } => self
@@ -168,6 +173,13 @@ impl HistoryTrimmer {
             missing_bytes > 0 && store.history_line_bytes() >= missing_bytes.max(MIN_EVICTED_BYTES);
         (needs_space && is_large || blocks_writes).then_some(middle)
     }
+}
+
+/// The last deadline that is at least `margin_ms` old. It advances in steps of a fifth of that, so that one entry
+/// expires the records of many writes.
+fn expired_deadline_s(wall_clock_ms: u64, margin_ms: u64) -> u64 {
+    let step_ms = margin_ms / 5;
+    wall_clock_ms.saturating_sub(margin_ms) / step_ms * step_ms / 1000
 }
 
 /// Returns the command that compacts at `revision`, unless that would discard nothing.

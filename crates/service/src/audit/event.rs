@@ -282,6 +282,7 @@ impl AuditEvent {
             }
             Command::Noop
             | Command::CompactTombstones { .. }
+            | Command::ExpireRequests { .. }
             | Command::EvictHistory { .. }
             | Command::Bump { .. }
             | Command::Upgrade { .. }

@@ -20,7 +20,7 @@ use lograft_kv::{
 };
 use lograft_node::{Consistency, Header};
 use lograft_runtime::tasks::spawn;
-use lograft_types::{LeaseId, Reason, Revision, lock_key};
+use lograft_types::{LeaseId, Reason, Revision, lock_key, request_id};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -215,10 +215,16 @@ impl Service {
             prev_kv: false,
         };
         let txn = Txn { success: vec![set, Op::List(first_key(KeyRange::only(&key)))], ..Txn::default() };
-        let request_id = RequestId { id: format!("{:032x}", rand::random::<u128>()), issued: None };
+        let deadline_s = lograft_os::clock::now_s() + RETRY_PERIOD.as_secs();
+        let mut request_id =
+            RequestId { id: request_id::with_deadline(deadline_s, rand::random()), issued: None };
         let joined =
             match self.txn(context, txn.clone(), Some(request_id.clone()), Consistency::Linearizable).await {
                 Err(unknown) if unknown.outcome == Some(WriteOutcome::Unknown) => {
+                    // Then the only attempt was refused, because this node's clock is behind the leader's.
+                    if unknown.reason == Reason::RequestTooLate {
+                        request_id.id = request_id::without_deadline(rand::random());
+                    }
                     let repeated = self.txn_with_retries(context, &txn, Some(request_id)).await;
                     // That a repetition was not applied says nothing about the first attempt.
                     repeated

@@ -19,6 +19,10 @@ pub(super) enum Keyless {
     CompactTombstones {
         revision: Revision,
     },
+    #[serde(rename = "FORGET_REQUESTS")]
+    ExpireRequests {
+        deadline_s: u64,
+    },
     Compact {
         revision: Revision,
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -79,6 +83,7 @@ impl Keyless {
             | Command::Authenticated(..) => return None,
             Command::Noop => Self::Noop {},
             Command::CompactTombstones { through } => Self::CompactTombstones { revision: through },
+            Command::ExpireRequests { through_s } => Self::ExpireRequests { deadline_s: through_s },
             Command::Compact { revision, purge } => Self::Compact { revision, purge, user: user() },
             Command::LimitHistory { limit_bytes } => Self::History { limit_bytes, user: user() },
             Command::EvictHistory { through } => Self::Evict { revision: through },
@@ -99,6 +104,7 @@ impl Keyless {
         match self {
             Self::Noop {} => Ok(Command::Noop),
             Self::CompactTombstones { revision } => Ok(Command::CompactTombstones { through: revision }),
+            Self::ExpireRequests { deadline_s } => Ok(Command::ExpireRequests { through_s: deadline_s }),
             Self::Compact { revision, purge, user } => with_user(Command::Compact { revision, purge }, user),
             Self::History { limit_bytes, user } => with_user(Command::LimitHistory { limit_bytes }, user),
             Self::Evict { revision } => Ok(Command::EvictHistory { through: revision }),

@@ -26,12 +26,13 @@ fn malformed_reason(json: &str) -> String {
 
 #[test]
 fn a_command_encodes_as_one_object_with_a_fixed_field_order() {
-    let cases: [(Command, &str); 17] = [
+    let cases: [(Command, &str); 18] = [
         (Command::Noop, r#"{"command":"NOOP"}"#),
         (Command::CompactTombstones { through: Revision::new(0) }, r#"{"command":"FORGET","revision":0}"#),
         (set(b"greeting", b"hello", None), r#"{"command":"SET","key":"greeting","value":"hello"}"#),
         (set(b"a", b"", Some(0)), r#"{"command":"SET","key":"a","value":"","if_mod_revision":0}"#),
         (delete(b"a/b", None), r#"{"command":"DELETE","key":"a/b"}"#),
+        (Command::ExpireRequests { through_s: 7 }, r#"{"command":"FORGET_REQUESTS","deadline_s":7}"#),
         (Command::CompactTombstones { through: Revision::new(7) }, r#"{"command":"FORGET","revision":7}"#),
         (
             Command::Compact { revision: Revision::new(7), purge: false },

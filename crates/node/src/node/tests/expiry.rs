@@ -1,4 +1,4 @@
-//! Tests of tombstone expiry.
+//! Tests of the expiry of tombstones and request records.
 
 use bytes::Bytes;
 use lograft_types::Revision;
@@ -59,4 +59,28 @@ fn tombstones_do_not_expire_while_the_history_needs_them() {
     write(&mut bench, limit_history(1));
     pass(&mut bench, 30);
     assert_eq!(bench.node.store().compacted_through(), Revision::new(3));
+}
+
+#[test]
+fn request_records_expire_five_to_six_minutes_after_their_deadline() {
+    const DEADLINE_S: u64 = 1_798_761_601;
+    let mut bench = alone();
+    bench.node.config.feature_level = lograft_types::level::CURRENT;
+    let feature_level = lograft_types::level::CURRENT;
+    write(&mut bench, ClientRequest::Write(lograft_kv::Command::Upgrade { feature_level }));
+    for number in 0..100 {
+        let id = lograft_types::request_id::with_deadline(DEADLINE_S, number << 48);
+        let ClientRequest::Write(set) = set("a", "value") else { unreachable!() };
+        let request_id = lograft_kv::RequestId { id, issued: None };
+        write(&mut bench, ClientRequest::Write(lograft_kv::Command::Idempotent(request_id, Box::new(set))));
+    }
+
+    for (after_s, has_records) in [(0, true), (299, true), (360, false)] {
+        bench.node.set_wall_clock((DEADLINE_S + after_s) * 1000);
+        pass(&mut bench, 3);
+        assert_eq!(bench.node.store().has_requests_until(u64::MAX), has_records, "after {after_s} s");
+    }
+    let last = bench.node.raft().last();
+    pass(&mut bench, 100);
+    assert_eq!(bench.node.raft().last(), last, "nothing is left to expire");
 }
