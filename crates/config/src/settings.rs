@@ -513,13 +513,13 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "ENTRIES",
         kind: Kind::Number,
         default: Some("100000"),
-        help: "Take a snapshot after this many log entries, provided that the log has grown by 16MiB or a quarter of the state size, whichever is larger. Regardless of the entry count, a snapshot is taken once the log has grown by 64MiB or a quarter of the state size, whichever is larger. In both cases, the log must also have grown by two to five times the history in the last snapshot",
+        help: "Take a snapshot after this many log entries, provided that the log has grown by 16MiB or a quarter of the state size, whichever is larger. Regardless of the entry count, a snapshot is taken once the log has grown by 64MiB or a quarter of the state size, whichever is larger. Under heavy load, the log must also have grown by two to five times the history in the last snapshot",
     },
     size(
         LIMITS,
         "max-segment-bytes",
         "64MiB",
-        "Maximum size of a log segment, a power of two (128KiB to 1GiB). Each new segment is twice as large as the previous one, up to this size. The disk needs space for three segments. An entry that exceeds this size gets a larger segment",
+        "Maximum size of a log segment, a power of two (128KiB to 1GiB). Segments grow up to this size with the log and the rate of writes, and shrink again. The disk needs space for three segments. An entry that exceeds this size gets a larger segment",
     ),
     duration(
         ETCD_API,

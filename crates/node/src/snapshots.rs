@@ -1,7 +1,7 @@
 //! Decides when to write a snapshot and how far to compact the log, and starts snapshot transfers to peers.
 //!
-//! A snapshot is due once the log has grown by a fraction of the state size, by a multiple of the history in the last
-//! snapshot, and by a number of entries. The node
+//! A snapshot is due once the log has grown by a fraction of the state size, and by a number of entries. Under heavy
+//! load, it must also have grown by a multiple of the history in the last snapshot. The node
 //! clones its store at exactly that entry. Replicas whose last snapshots match therefore also write identical next
 //! snapshots, so a transfer can resume under another leader. A separate thread writes the clone once its last entry is
 //! durable locally. Replicas may share a disk, so they stagger their writes, with the leader last. The stagger delay is
@@ -41,7 +41,7 @@ use crate::config::NodeConfig;
 use crate::requests::ClientToken;
 use crate::snapshots::disk_space::DiskSpace;
 use crate::snapshots::file::SnapshotInfo;
-use crate::snapshots::thresholds::{growth_threshold_bytes, history_threshold_bytes};
+use crate::snapshots::thresholds::{growth_threshold_bytes, history_threshold_bytes, is_heavy_load};
 
 /// The number of snapshots kept. The older one is a fallback in case the newest is unreadable.
 pub const RETAINED_SNAPSHOTS: usize = 2;
@@ -101,6 +101,8 @@ pub(crate) struct Snapshots {
     since: Growth,
     /// The size of the history in the last snapshot that was taken or loaded, in bytes.
     history_bytes: u64,
+    /// The time of the log at that snapshot, in Unix milliseconds.
+    time_ms: u64,
     /// The hard limit of the history at that snapshot, or at a later [`Self::follow_history_limit`].
     history_limit_bytes: u64,
     stage: SnapshotStage,
@@ -157,9 +159,10 @@ impl Snapshots {
         snapshots
     }
 
-    /// Records that an installed snapshot was loaded into `store`.
+    /// Records that `store` has the state of the latest snapshot.
     pub(crate) fn loaded(&mut self, store: &Store) {
         self.history_bytes = store.history_line_bytes();
+        self.time_ms = store.time_ms();
         self.history_limit_bytes = store.hard_history_limit_bytes();
     }
 
@@ -242,7 +245,11 @@ impl Snapshots {
         let state_bytes = store.size_bytes();
         let Growth { entries, bytes } = self.since;
         let threshold = growth_threshold_bytes(state_bytes, tuning);
-        let by_growth = bytes >= threshold.max(history_threshold_bytes(self.history_bytes, tuning))
+        let elapsed_ms = store.time_ms().saturating_sub(self.time_ms);
+        let spares_cpu = bytes < history_threshold_bytes(self.history_bytes, tuning)
+            && is_heavy_load(self.since, elapsed_ms, self.history_bytes, state_bytes);
+        let by_growth = bytes >= threshold
+            && !spares_cpu
             && (entries >= config.settings.snapshot_count || bytes >= tuning.max_log_growth_bytes);
         // With little space left, a snapshot is worth writing even if it frees only a little of the log.
         let by_space = self.disk.is_low && bytes >= threshold / 4;
@@ -299,8 +306,7 @@ impl Snapshots {
         // at the same index however long their writes take.
         let before = std::mem::take(&mut self.since);
         self.lacks_spare = false;
-        self.history_bytes = store.history_line_bytes();
-        self.history_limit_bytes = store.hard_history_limit_bytes();
+        self.loaded(store);
         self.stage = SnapshotStage::Taken { order, delay_ticks, before };
         mark!(SnapshotTaken);
     }

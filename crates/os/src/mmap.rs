@@ -17,7 +17,7 @@ use std::hint::black_box;
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 
-use memmap2::{Advice, Mmap, MmapMut};
+use memmap2::{Advice, Mmap, MmapMut, UncheckedAdvice};
 
 use crate::{PAGE_BYTES, platform};
 
@@ -30,6 +30,9 @@ const WRITE_AHEAD_BYTES: usize = 16 * PAGE_BYTES;
 
 /// Fewer pages are not worth two system calls.
 const MIN_PREFAULT_BYTES: usize = 4 * PAGE_BYTES;
+
+/// Flushed pages leave the mapping in steps of this size, a multiple of every page size.
+const RELEASE_BYTES: usize = 1 << 20;
 
 static ZEROS: [u8; 64 * PAGE_BYTES] = [0; _];
 
@@ -61,6 +64,8 @@ pub(crate) struct MappedFile {
     unflushed_bytes: usize,
     /// The offset up to which earlier flushes have written the file's blocks; a multiple of the page size.
     written_end: usize,
+    /// The offset up to which the pages have left the mapping.
+    released_end: usize,
 }
 
 impl MappedFile {
@@ -73,7 +78,7 @@ impl MappedFile {
         // Large folios in the page cache turn the flush of one small record into up to 1 MiB of writes: with this
         // advice pages are read one by one.
         map.advise(Advice::Random)?;
-        Ok(Self { map, file, end: 0, unflushed_bytes: 0, written_end: 0 })
+        Ok(Self { map, file, end: 0, unflushed_bytes: 0, written_end: 0, released_end: 0 })
     }
 
     /// The mapping's size.
@@ -122,7 +127,20 @@ impl MappedFile {
                 self.map[offset] = black_box(self.map[offset]);
             }
         }
-        platform::sync_mapped(&self.map, &self.file)
+        platform::sync_mapped(&self.map, &self.file)?;
+        self.release_flushed();
+        Ok(())
+    }
+
+    /// Unmaps the pages that are not written again, so that they do not count as memory of this process.
+    fn release_flushed(&mut self) {
+        let end = self.end / RELEASE_BYTES * RELEASE_BYTES;
+        if end > self.released_end {
+            let start = std::mem::replace(&mut self.released_end, end);
+            // SAFETY: the mapping is shared, so its pages keep their contents, and no reference to them exists.
+            // After a failure, they stay mapped until the segment ends.
+            let _ = unsafe { self.map.unchecked_advise_range(UncheckedAdvice::DontNeed, start, end - start) };
+        }
     }
 
     /// Whether the file was unlinked.

@@ -34,16 +34,17 @@ use super::record::{
 };
 use super::recovery::SealedSegment;
 use super::segment::{
-    FIRST_RECORD, MAX_SEGMENT_BYTES, Preparation, PreparedSegment, SegmentHeader, SegmentSize, segment_path,
+    FIRST_RECORD, MAX_SEGMENT_BYTES, PreparedSegment, SegmentHeader, SegmentSize, segment_path,
 };
 use super::state::{State, plausible};
 use super::summary::{Position, SummaryFile, summary_path};
 use lograft_os::threads::{RwLock, RwLockWriteGuard};
-use lograft_os::{Os, Segment, is_disk_full, is_forbidden};
+use lograft_os::{Os, Segment};
 use lograft_types::{Entry, EntryId, HardState, Identity, LogIndex, LogWrite, Term, WriteSeq, mark};
 
 mod compact;
 mod open;
+mod prepare;
 #[cfg(any(test, fuzzing))]
 mod testing;
 
@@ -51,11 +52,6 @@ pub use compact::Removal;
 pub use open::{FreshLog, RecoveredLog};
 
 use compact::Removable;
-
-/// Segments grow only while the disk has free space for this many segments of the new size.
-///
-/// A node needs space for four segments; the other half is for its snapshots.
-const FREE_SEGMENTS: u64 = 8;
 
 /// The size of a segment-end record.
 const SEGMENT_END_BYTES: u64 = HEADER_BYTES as u64;
@@ -68,9 +64,9 @@ const RESET_BYTES: u64 = record_size_bytes(0);
 /// Segment sizes and the reserve of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogOptions {
-    /// The size of the first segment. Each further one is twice as large as the one before.
+    /// The size of the first segment. Each further one is at most twice as large as the one before.
     pub min_segment_bytes: u64,
-    /// The size at which segments stop doubling; at most 1 GiB. Only an entry that needs a larger segment gets one.
+    /// The size at which segments stop growing; at most 1 GiB. Only an entry that needs a larger segment gets one.
     pub max_segment_bytes: u64,
     /// Bytes kept back for terms, votes and a new leader's first entry.
     pub reserve_bytes: u64,
@@ -113,6 +109,8 @@ pub struct Log<O: Os> {
     summary: Option<SummaryFile<O>>,
     /// The size class of the segment preparation in progress, if any.
     preparing: Option<SegmentSize>,
+    /// The mean size of a flush in the last finished segment; 0 if none was finished since the log was opened.
+    flush_bytes: u64,
     /// The credit that an entry waits for; 0 if none does.
     wanted_bytes: u64,
     denials: u64,
@@ -140,6 +138,8 @@ struct ActiveSegment<O: Os> {
     tail: u64,
     /// The offset up to which the segment is durable.
     durable: u64,
+    /// How often the segment was flushed since the log was opened, and the bytes that this has made durable.
+    flushed: (u64, u64),
     last_crc: u32,
     last_kind: RecordKind,
     /// The commit index that the segment already records.
@@ -158,6 +158,7 @@ impl<O: Os> ActiveSegment<O> {
             segment,
             tail: FIRST_RECORD,
             durable: FIRST_RECORD,
+            flushed: (0, 0),
             last_crc: 0,
             last_kind: RecordKind::SegmentStart,
             recorded_committed: LogIndex::ZERO,
@@ -223,7 +224,7 @@ impl<O: Os> Log<O> {
         self.state.commit(committed);
     }
 
-    /// Ends the active segment as soon as the next one is prepared, so that compaction can remove it.
+    /// Ends the active segment as soon as another can replace it, so that compaction can remove it.
     pub fn seal(&mut self) {
         self.active.is_sealed = true;
     }
@@ -236,7 +237,12 @@ impl<O: Os> Log<O> {
 
     fn roll_if_sealed(&mut self) -> Result<(), LogError> {
         self.check_open()?;
-        if self.active.is_sealed && !self.prepared.is_empty() { self.roll() } else { Ok(()) }
+        if self.active.is_sealed && self.can_leave_active() { self.roll() } else { Ok(()) }
+    }
+
+    /// Whether a prepared segment can take over the credit that was given for the rest of the active one.
+    fn can_leave_active(&self) -> bool {
+        self.prepared.iter().any(|next| capacity(next.header.size_bytes) >= self.active.free_bytes())
     }
 
     /// Whether a sync marker would record anything new.
@@ -269,6 +275,8 @@ impl<O: Os> Log<O> {
         if self.active.durable < self.active.tail {
             let flushed = self.active.segment.flush();
             self.poison_on("flush", flushed)?;
+            let (flushes, bytes) = self.active.flushed;
+            self.active.flushed = (flushes + 1, bytes + self.active.tail - self.active.durable);
             self.active.durable = self.active.tail;
         }
         Ok(())
@@ -307,10 +315,10 @@ impl<O: Os> Log<O> {
 
     /// Returns how much more data is guaranteed to fit into the log.
     pub fn credit(&self) -> Credit {
-        // Only the largest prepared segment counts: all of the credit fits into it, however the earlier ones are
+        // Only the segment with the most space counts: all of the credit fits into it, however the earlier ones are
         // used.
-        let prepared = self.prepared.iter().map(|next| capacity(next.header.size_bytes)).max();
-        let record_bytes = prepared.unwrap_or_else(|| self.active.free_bytes());
+        let prepared = self.prepared.iter().map(|next| capacity(next.header.size_bytes));
+        let record_bytes = prepared.fold(self.active.free_bytes(), u64::max);
         Credit {
             credit_bytes: record_bytes.saturating_sub(self.options.reserve_bytes),
             disk_full: self.disk_full,
@@ -340,7 +348,7 @@ impl<O: Os> Log<O> {
         sealed + self.active.header.size_bytes + prepared + removable + self.removing_bytes
     }
 
-    /// The size of the newest segment, which is a lower bound for the following ones.
+    /// The size of the newest segment.
     pub fn segment_bytes(&self) -> u64 {
         self.last_segment().size_bytes
     }
@@ -358,118 +366,6 @@ impl<O: Os> Log<O> {
     /// A reader of the entries, for other threads.
     pub fn reader(&self) -> LogReader<O> {
         LogReader::new(self.dir.clone(), Arc::clone(&self.index))
-    }
-
-    /// Returns a job that prepares the next segment, if one is needed and no such job is outstanding. The caller
-    /// reports the outcome to [`Self::prepared`] or [`Self::preparation_failed`].
-    pub fn take_preparation(&mut self) -> Option<Preparation<O>> {
-        let is_wanted = self.prepared.is_empty() || self.wanted_bytes > 0;
-        if self.preparing.is_some() || !is_wanted || self.poisoned.is_some() {
-            return None;
-        }
-        let preparation = self.preparation(self.wanted_bytes);
-        self.preparing = Some(preparation.size);
-        Some(preparation)
-    }
-
-    /// Creates the job that prepares the next segment: twice the size of the last one up to the limit, or larger if an
-    /// entry of `wanted_bytes` needs it.
-    fn preparation(&self, wanted_bytes: u64) -> Preparation<O> {
-        let last = self.last_segment();
-        let usual_bytes = last.size_bytes.saturating_mul(2).min(self.segment_size_limit_bytes());
-        let needed_bytes = match wanted_bytes {
-            0 => 0,
-            _ => wanted_bytes
-                .saturating_mul(2)
-                .saturating_add(SEGMENT_FRAME_BYTES + self.options.reserve_bytes),
-        };
-        let size_bytes = needed_bytes.min(MAX_SEGMENT_BYTES).next_power_of_two().max(usual_bytes);
-        let size = if size_bytes > usual_bytes {
-            mark!(SegmentEnlarged);
-            SegmentSize::Enlarged
-        } else {
-            SegmentSize::Usual
-        };
-        let header = SegmentHeader::new(self.identity, last.id + 1, size_bytes);
-        Preparation { os: self.os.clone(), dir: self.dir.clone(), header, size }
-    }
-
-    /// The size at which segments stop doubling. Segments never shrink and the last two are never removed, so on a
-    /// small disk they must stay small, or they would fill it permanently.
-    fn segment_size_limit_bytes(&self) -> u64 {
-        // If the free space is unknown, assume that there is enough: otherwise the preparation will fail.
-        let budget_bytes = self.os.free_bytes(&self.dir).unwrap_or(u64::MAX) / FREE_SEGMENTS;
-        let fitting_bytes: u64 = 1 << budget_bytes.max(1).ilog2();
-        fitting_bytes.max(self.last_segment().size_bytes).min(self.options.max_segment_bytes)
-    }
-
-    /// The newest segment, prepared or active.
-    fn last_segment(&self) -> &SegmentHeader {
-        self.prepared.last().map_or(&self.active.header, |prepared| &prepared.header)
-    }
-
-    /// Whether a segment preparation is outstanding.
-    pub(super) fn is_preparing(&self) -> bool {
-        self.preparing.is_some()
-    }
-
-    /// Adds the segment that a [`Preparation`] has produced.
-    pub fn prepared(&mut self, segment: PreparedSegment<O>) {
-        assert_eq!(
-            segment.header.id,
-            self.last_segment().id + 1,
-            "the preallocated segment does not directly follow the log's last segment"
-        );
-        self.preparing = None;
-        self.disk_full = false;
-        if let Some(reason) = self.unprepared.take() {
-            tracing::info!(dir = %self.dir.display(), reason, "prepared the next log segment after earlier failures");
-        }
-        self.prepared.push(segment);
-        if self.credit().credit_bytes >= self.wanted_bytes {
-            self.wanted_bytes = 0;
-        }
-    }
-
-    /// Records that the next segment could not be prepared. With `will_retry` the caller keeps the job and retries,
-    /// unless [`Preparation::is_hopeless`]; otherwise [`Self::take_preparation`] returns a new job.
-    pub fn preparation_failed(&mut self, error: &io::Error, will_retry: bool) {
-        let was_enlarged = self.preparing == Some(SegmentSize::Enlarged);
-        if was_enlarged && is_disk_full(error) {
-            self.preparing = None;
-            self.wanted_bytes = 0;
-            self.denials += 1;
-        } else if !will_retry {
-            self.preparing = None;
-        }
-        // The disk does not count as full while a prepared segment can still hold normal-sized entries.
-        self.disk_full = (is_disk_full(error) || is_forbidden(error)) && self.prepared.is_empty();
-        // Retries tend to fail for the same reason: log it once.
-        let reason = error.to_string();
-        if self.unprepared.as_ref() != Some(&reason) {
-            tracing::warn!(
-                dir = %self.dir.display(),
-                reason,
-                "cannot prepare the next log segment; retrying"
-            );
-            self.unprepared = Some(reason);
-        }
-    }
-
-    /// Prepares the next segment synchronously, if one is needed. For callers without a background thread.
-    ///
-    /// # Errors
-    /// Fails on any I/O error; the call may be repeated.
-    pub fn prepare_next(&mut self) -> io::Result<()> {
-        let Some(preparation) = self.take_preparation() else { return Ok(()) };
-        match preparation.run() {
-            Ok(segment) => self.prepared(segment),
-            Err(error) => {
-                self.preparation_failed(&error, false);
-                return Err(error);
-            }
-        }
-        Ok(())
     }
 
     fn check_open(&self) -> Result<(), LogError> {
@@ -503,7 +399,7 @@ impl<O: Os> Log<O> {
             if self.preparing.is_some() || largest > capacity(MAX_SEGMENT_BYTES) {
                 return Err(no_space);
             }
-            let usual_bytes = capacity(self.segment_size_limit_bytes());
+            let usual_bytes = capacity(self.usual_segment_bytes());
             match self.preparation(if largest > usual_bytes { largest } else { 0 }).run() {
                 Ok(segment) => self.prepared(segment),
                 Err(error) => {
@@ -609,6 +505,8 @@ impl<O: Os> Log<O> {
         mark!(SegmentRolled);
         let PreparedSegment { header, segment, file } = self.prepared.remove(0);
         let before = std::mem::replace(&mut self.active, ActiveSegment::fresh(header, segment));
+        let (flushes, bytes) = before.flushed;
+        self.flush_bytes = bytes / flushes.max(1);
         let id = segment_number(before.header.id);
         self.sealed.push_back(SealedSegment { id, size_bytes: before.header.size_bytes });
         self.start_segment(file, before.header.id, before.last_crc)

@@ -124,7 +124,7 @@ pub struct Preparation<O: Os> {
 /// Whether a segment has the normal size or was enlarged for a large entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SegmentSize {
-    /// The normal size, which doubles with each segment up to the limit.
+    /// The normal size, which follows the length of the log and the rate of writes.
     Usual,
     /// Larger than normal, to fit a large entry.
     Enlarged,

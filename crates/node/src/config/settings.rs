@@ -16,8 +16,8 @@ pub struct NodeSettings {
     /// Whether members that have lost their data directory are replaced without an operator. A node for which this is
     /// off neither replaces others nor rejoins by itself.
     pub auto_rejoin: bool,
-    /// The maximum size of a log segment in bytes, a power of two. Each new segment is twice as large as the previous
-    /// one until it reaches this size. Segments stop growing earlier on a small disk.
+    /// The maximum size of a log segment in bytes, a power of two. Segments reach it only with a long log or large
+    /// flushes, and on a disk with space for several.
     pub max_segment_bytes: u64,
     /// The minimum number of entries between two snapshots, unless `max_log_growth_bytes` is reached first. At least 1.
     pub snapshot_count: u64,

@@ -237,6 +237,7 @@ impl<O: Os> Log<O> {
         segment.flush().map_err(LogError::io("flush", &path))?;
         let active = ActiveSegment {
             first_index: LogIndex::ZERO,
+            flushed: (0, 0),
             header: tail.header,
             segment,
             tail: tail.offset,
@@ -316,6 +317,7 @@ impl<O: Os> Log<O> {
             prepared,
             summary: None,
             preparing: None,
+            flush_bytes: 0,
             wanted_bytes: 0,
             denials: 0,
             disk_full: false,

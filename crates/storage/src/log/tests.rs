@@ -18,6 +18,7 @@ use crate::{ReadError, RealOs};
 mod compact;
 mod corruption;
 mod crash;
+mod sizes;
 
 /// A plain model of what a log must hold.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
