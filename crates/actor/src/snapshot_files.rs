@@ -248,9 +248,7 @@ fn load_store(
     progress: &dyn Fn(u64, u64) -> ControlFlow<()>,
 ) -> Result<Store, LoadError> {
     // With small pages, a third of the time would go to page faults.
-    if file.size_bytes() >= huge_pages::MIN_MEMORY_BYTES {
-        huge_pages::resume();
-    }
+    huge_pages::adapt(file.plain_bytes(), true);
     lograft_node::load_within(file, load_threads(), load_limit(budget), progress)
 }
 
@@ -262,7 +260,7 @@ fn write(
     is_urgent: impl Fn() -> bool,
 ) -> Result<SnapshotInfo, SnapshotError> {
     let SnapshotOrder { header, lines, bytes_per_second } = order;
-    let writer = lograft_node::snapshot_writer(HostOs, dir, header, lograft_node::snapshot_lines(lines));
+    let writer = lograft_node::snapshot_writer(HostOs, dir, header, lines);
     let mut pace = Pace::new(bytes_per_second).beside_writes(writes);
     let file = drive(writer, |writer, bytes| {
         if !is_wanted() {

@@ -98,6 +98,15 @@ pub fn fill_pages_in_order() {
     unsafe { libmimalloc_sys::mi_option_set(libmimalloc_sys::mi_option_page_max_reclaim, 16) };
 }
 
+/// Lets the allocator return parts of a huge page. Otherwise one live object keeps 2 MiB.
+#[cfg(feature = "mimalloc")]
+#[expect(unsafe_code, reason = "the mimalloc crate has no safe wrapper for this function")]
+pub fn release_in_small_pieces() {
+    const PIECE_KIB: libc::c_long = 64;
+    // SAFETY: the call only stores an integer.
+    unsafe { libmimalloc_sys::mi_option_set(libmimalloc_sys::mi_option_arena_purge_min_size, PIECE_KIB) };
+}
+
 /// The CPU time that this process has used; 0 on a simulated machine.
 pub fn cpu_time() -> Duration {
     if crate::host::is_simulated() {
@@ -174,7 +183,6 @@ fn pid(child: u32) -> io::Result<Pid> {
 
 /// A command that runs this program again.
 pub fn own_program() -> Command {
-    crate::huge_pages::resume();
     let name = env::args_os().next().unwrap_or_default();
     let path = platform::OWN_PROGRAM.map(PathBuf::from).filter(|path| path.exists());
     // Without /proc, the path of the program is unknown.

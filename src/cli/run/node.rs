@@ -5,7 +5,8 @@ use std::time::Duration;
 use futures_util::future::FutureExt;
 use lograft_os::huge_pages;
 use lograft_os::process::{
-    anonymous_bytes, conserve_memory, fill_pages_in_order, raise_descriptor_limit, release_free_memory,
+    anonymous_bytes, conserve_memory, cpu_time, fill_pages_in_order, raise_descriptor_limit,
+    release_free_memory, release_in_small_pieces,
 };
 use tokio::runtime::Runtime;
 use tracing::{error, info, warn};
@@ -27,18 +28,19 @@ use crate::cli::exit::{Code, Failure, print_stderr};
 /// How long to wait for the last log lines to be written before the process aborts.
 const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How often free memory is returned to the operating system.
-const MEMORY_RELEASE_INTERVAL: Duration = Duration::from_secs(2);
+/// How often free memory is returned to the operating system, and the use of huge pages is decided.
+const MEMORY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A node is busy if it uses this much CPU time in that interval.
+const BUSY_TIME: Duration = Duration::from_millis(250);
 
 /// Below this memory limit, the allocator must not hold memory in reserve.
 const SMALL_LIMIT_BYTES: u64 = 1 << 30;
 
-/// How often a node checks whether it has grown enough for huge pages.
-const GROWTH_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-
 /// Adapts the allocator to the memory limit of the process.
 pub(crate) fn tune_allocator(max_memory_bytes: Option<u64>) {
     fill_pages_in_order();
+    release_in_small_pieces();
     if (1..SMALL_LIMIT_BYTES).contains(&detect_budget(max_memory_bytes).limit_bytes) {
         conserve_memory();
     }
@@ -59,6 +61,7 @@ pub(crate) fn run_node(config: ServerConfig) -> anyhow::Result<()> {
         warn!(%error, "cannot raise the file descriptor limit");
     }
     tune_allocator(config.limits.max_memory_bytes);
+    huge_pages::manage();
     let exits_cleanly = config.policies.exits_cleanly_if_removed;
     // After a fatal line, Bitnami's script deletes the data directory. A refused takeover must leave it to etcd.
     let logs_fatal =
@@ -119,15 +122,11 @@ fn new_runtime() -> std::io::Result<Runtime> {
     // The allocator has a heap for each thread, so this must run on the actor's thread.
     runtime.spawn(async {
         loop {
-            tokio::time::sleep(MEMORY_RELEASE_INTERVAL).await;
+            let before = cpu_time();
+            tokio::time::sleep(MEMORY_INTERVAL).await;
+            huge_pages::adapt(anonymous_bytes(), cpu_time() - before >= BUSY_TIME);
             release_free_memory();
         }
-    });
-    runtime.spawn(async {
-        while anonymous_bytes() < huge_pages::MIN_MEMORY_BYTES {
-            tokio::time::sleep(GROWTH_CHECK_INTERVAL).await;
-        }
-        huge_pages::resume();
     });
     Ok(runtime)
 }
