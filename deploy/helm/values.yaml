@@ -22,6 +22,7 @@ image:
 
 # Each node has its own persistent volume. An upgrade alone cannot change these values.
 storage:
+  # Enough for the largest state that Lograft suits. With the default memory limit, a new installation can use 2Gi.
   size: 10Gi
   # Storage class; empty means the default class. It must honor fsync, with low latency.
   className: ""

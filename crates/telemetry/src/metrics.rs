@@ -440,7 +440,9 @@ fn add_status(scrape: &Scrape, status: &Status) {
     scrape.gauge("lograft_keys", "The number of keys.", status.keys);
     scrape.gauge("lograft_leases", "The number of leases, without those of keys with a TTL.", status.leases);
     scrape.gauge("lograft_log_size_bytes", "The size of the log's files.", status.log_size_bytes);
-    let help = "The size of the newest snapshot.";
+    let help = "The size of a snapshot of the current state before compression. That much disk space must stay free.";
+    scrape.gauge("lograft_state_size_bytes", help, status.state_bytes);
+    let help = "The size of the newest snapshot on disk.";
     scrape.gauge("lograft_snapshot_size_bytes", help, status.snapshot_size_bytes);
     scrape.gauge("lograft_pending_requests", "Requests awaiting a response.", status.pending_requests);
     scrape.gauge(

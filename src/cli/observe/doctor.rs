@@ -12,6 +12,7 @@ use hdrhistogram::Histogram;
 use lograft_os::Os as _;
 use lograft_os::clock::date;
 use lograft_os::process::raise_descriptor_limit;
+use lograft_storage::snapshot::{self, SnapshotFile, snapshot_path};
 use lograft_storage::{Directory, DirectoryError, HostOs};
 use tokio::time::Instant;
 
@@ -35,8 +36,8 @@ type Statuses = Vec<(String, Result<v1::StatusResponse, diagnosis::Error>)>;
 const FEW_DESCRIPTORS: u64 = 4096;
 
 /// A node needs at least this much disk space, and [`STATES`] times its state size. See `docs/guide/deployment.md`.
-const MIN_DISK_BYTES: u64 = 1_000_000_000;
-const STATES: u64 = 7;
+const MIN_DISK_BYTES: u64 = 500_000_000;
+const STATES: u64 = 4;
 
 /// How long to wait for an election in progress, which would otherwise be reported as a fault.
 ///
@@ -250,8 +251,8 @@ fn check_host(dir: &Path) -> Vec<Finding> {
         .collect();
     let space = match HostOs.free_bytes(dir) {
         Ok(free) if free + own < needed => Finding::warning(format!(
-            "the disk has {} MB free, and the node uses {} MB: provide {} MB in total (seven times the state size, \
-             at least 1 GB){replaced}{}",
+            "the disk has {} MB free, and the node uses {} MB: provide {} MB in total (four times the state size, \
+             at least 500 MB){replaced}{}",
             free / 1_000_000,
             own / 1_000_000,
             needed / 1_000_000,
@@ -263,16 +264,15 @@ fn check_host(dir: &Path) -> Vec<Finding> {
     [descriptors, space].into_iter().chain(in_memory_warning(dir).map(Finding::warning)).collect()
 }
 
-/// Returns the total size of a data directory, and the size of its largest snapshot as an estimate of the state size.
+/// Returns the total size of a data directory, and the plain size of its largest snapshot as an estimate of the state
+/// size.
 fn sizes(dir: &Path) -> (u64, u64) {
     let files = std::fs::read_dir(dir).into_iter().flatten().flatten();
-    let sizes = files.filter_map(|file| {
-        let is_state = file.path().extension().is_some_and(|extension| extension == "db");
-        Some((file.metadata().ok()?.len(), is_state))
-    });
-    sizes.fold((0, 0), |(all, state), (size, is_state)| {
-        (all + size, if is_state { state.max(size) } else { state })
-    })
+    let all = files.filter_map(|file| Some(file.metadata().ok()?.len())).sum();
+    let indexes = snapshot::list(&HostOs, dir).unwrap_or_default().into_iter();
+    let snapshots =
+        indexes.filter_map(|index| SnapshotFile::open(&HostOs, &snapshot_path(dir, index), None).ok());
+    (all, snapshots.map(|file| file.plain_bytes()).max().unwrap_or(0))
 }
 
 /// Measures the flush latency of 4 KiB writes, in microseconds.
