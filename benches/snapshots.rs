@@ -250,18 +250,12 @@ fn disk(cluster: &Cluster, arguments: &Arguments) {
     cluster.settle();
     cluster.rest();
     let rest = (0..NODES).map(|node| cluster.disk(node).0).max().unwrap_or(0);
-    let state = cluster.number(0, "snapshot_size_bytes").max(1);
-    // The bound: two snapshots, a log of half the state size plus its retained tail, and three segments.
-    let bound = 2 * state + state / 2 + state / 5 + 3 * (64 << 20);
+    let file = cluster.number(0, "snapshot_size_bytes");
     println!(
-        "disk: a snapshot has {:.0} MiB; {:.0} MiB in a directory at rest ({:.2} of the bound {:.0}), at most {:.0} MiB under \
-         load, with one more snapshot ({:.2} of that bound; {samples} samples)",
-        mib(state),
+        "disk: a snapshot has {:.0} MiB; {:.0} MiB in a directory at rest, at most {:.0} MiB under load ({samples} samples)",
+        mib(file),
         mib(rest),
-        rest as f64 / bound as f64,
-        mib(bound),
         mib(peak),
-        peak as f64 / (bound + state) as f64
     );
 }
 

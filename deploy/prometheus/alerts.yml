@@ -30,7 +30,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} lacks --backup-url, so the backup stops while it leads"
       - alert: LograftDiskLow
-        expr: lograft_disk_free_bytes < 2 * lograft_state_size_bytes + 2^29 or predict_linear(lograft_disk_free_bytes[1h], 4 * 3600) < 0
+        expr: lograft_disk_free_bytes < 1.25 * lograft_state_size_bytes + 2^27 or predict_linear(lograft_disk_free_bytes[1h], 4 * 3600) < 0
         for: 10m
         annotations:
           summary: "The disk of {{ $labels.instance }} is nearly full, or will be within four hours"

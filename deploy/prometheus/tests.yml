@@ -72,9 +72,9 @@ tests:
       - {eval_time: 30m, alertname: LograftMembersDisagree}
   - interval: 1m
     input_series:
-      - {series: 'lograft_disk_free_bytes{instance="roomy"}', values: "9000000000x30"}
+      - {series: 'lograft_disk_free_bytes{instance="roomy"}', values: "2000000000x30"}
       - {series: 'lograft_state_size_bytes{instance="roomy"}', values: "1000000000x30"}
-      - {series: 'lograft_disk_free_bytes{instance="low"}', values: "2000000000x30"}
+      - {series: 'lograft_disk_free_bytes{instance="low"}', values: "1300000000x30"}
       - {series: 'lograft_state_size_bytes{instance="low"}', values: "1000000000x30"}
       - {series: 'lograft_disk_free_bytes{instance="filling"}', values: "9000000000-100000000x30"}
     alert_rule_test:

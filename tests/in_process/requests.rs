@@ -174,3 +174,32 @@ async fn values_of_the_largest_size_reach_a_node_that_was_behind() {
     let found = cluster.nodes[2].kv().get(request).await.expect("get").into_inner();
     assert_eq!(found.kv.expect("the key exists").value, value);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_retry_after_its_deadline_is_refused_on_every_node_and_a_chosen_id_is_kept() {
+    let cluster = Cluster::start(3, &[]).await;
+    let set = async |node: usize, id: &str| {
+        let request = v1::SetRequest { key: "k".to_owned(), request_id: id.to_owned(), ..Default::default() };
+        let response = cluster.nodes[node].kv().set(request).await;
+        response.map(|response| response.into_inner().header.expect("a header").revision)
+    };
+    let late = "~1700000000~a";
+    let first = set(0, late).await.expect("no deadline has expired yet");
+    let chosen = set(0, "chosen").await.expect("a write");
+
+    // The newest records never expire, so others must follow.
+    let begun = Instant::now();
+    for number in 0.. {
+        set(0, &number.to_string()).await.expect("a write");
+        match set(1, late).await {
+            Ok(revision) => assert_eq!(revision, first),
+            Err(_) => break,
+        }
+        assert!(begun.elapsed() < TIMEOUT, "the record never expires");
+    }
+    for node in 0..3 {
+        let refused = set(node, late).await.expect_err("it is too late");
+        assert!(refused.message().contains("the deadline in this request id"), "{refused}");
+        assert_eq!(set(node, "chosen").await.expect("a retry"), chosen);
+    }
+}

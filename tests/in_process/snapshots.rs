@@ -61,7 +61,11 @@ async fn a_node_that_was_away_while_the_log_was_compacted_installs_a_snapshot() 
         assert_eq!(status.header.as_ref().expect("a header").term, term, "an unexpected election occurred");
         assert_eq!(status.keys, keys);
         assert!(status.first_index > 1, "the log must be compacted");
-        assert!(status.snapshot_index > 0 && status.snapshot_size_bytes > 200 * keys / 2, "{status:?}");
+        assert!(status.snapshot_index > 0, "{status:?}");
+        assert!(
+            (keys..100 * keys).contains(&status.snapshot_size_bytes),
+            "it must be compressed: {status:?}"
+        );
         assert_eq!(status.refused_messages, 0);
     }
 }

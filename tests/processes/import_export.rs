@@ -406,7 +406,11 @@ async fn every_reader_of_backups_reads_gzip_and_names_other_archives() {
     };
     let all = ["verify", "restore --data-dir new", "import"];
     let two_members = [gzip(&backup[..5]), gzip(&backup[5..])].concat();
-    for (commands, bytes) in [(&all[..], &two_members), (&all[..2], &gzip(etcd))] {
+    // A node's own snapshot is compressed with zstd.
+    store.ok("snapshot", "");
+    let snapshot = fs::read(&store.cluster.nodes[0].files("db")[0]).expect("a snapshot");
+    assert!(snapshot.starts_with(b"\x28\xb5\x2f\xfd"));
+    for (commands, bytes) in [(&all[..], &two_members), (&all[..], &snapshot), (&all[..2], &gzip(etcd))] {
         for line in lines(commands, bytes) {
             let (code, _, errors) = run(&line, bytes);
             assert_eq!(code, 0, "{line}: {errors}");

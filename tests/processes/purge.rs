@@ -1,10 +1,13 @@
 //! After `lograft compact`, no member's files hold a discarded value.
 
 use std::fs;
+use std::path::Path;
 
 use lograft_harness::process::{Cluster, Node, run};
 use lograft_harness::until;
 use lograft_proto::etcd::etcdserverpb as pb;
+use lograft_storage::RealOs;
+use lograft_storage::snapshot::SnapshotFile;
 
 const SECRET: &str = "hunter2-by-mistake";
 
@@ -12,7 +15,13 @@ fn holds_secret(node: &Node) -> bool {
     let mut files =
         fs::read_dir(&node.data_dir).expect("a directory").map(|entry| entry.expect("an entry").path());
     // A file may have been removed meanwhile.
-    files.any(|path| String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).contains(SECRET))
+    files.any(|path| String::from_utf8_lossy(&contents(&path)).contains(SECRET))
+}
+
+/// The bytes of a file, or the lines of a snapshot, which is compressed.
+fn contents(path: &Path) -> Vec<u8> {
+    let Ok(file) = SnapshotFile::open(&RealOs, path, None) else { return fs::read(path).unwrap_or_default() };
+    (0..file.blocks()).flat_map(|block| file.read_block(block).expect("an intact snapshot").lines).collect()
 }
 
 fn succeeds(node: &Node, arguments: &[&str]) {

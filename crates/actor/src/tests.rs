@@ -597,7 +597,14 @@ async fn a_purge_removes_a_deleted_value_from_every_file() {
     let files_with_secret = || {
         let paths = std::fs::read_dir(data.path()).unwrap().map(|entry| entry.unwrap().path());
         let has_secret = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).contains(SECRET);
-        paths.filter(|path| std::fs::read(path).is_ok_and(has_secret)).collect::<Vec<_>>()
+        // The snapshot is compressed, and has one block.
+        let lines = |path: &std::path::Path| {
+            lograft_storage::snapshot::SnapshotFile::open(&lograft_storage::HostOs, path, None)?.read_block(0)
+        };
+        let read = |path: &std::path::Path| {
+            lines(path).map_or_else(|_| std::fs::read(path), |block| Ok(block.lines))
+        };
+        paths.filter(|path| read(path).is_ok_and(has_secret)).collect::<Vec<_>>()
     };
     timeout(TIMEOUT, await_current_level(&handle)).await.unwrap();
     write(&handle, Command::Set { key: "k".into(), value: SECRET.into(), if_mod_revision: None }).await;

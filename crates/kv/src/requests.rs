@@ -379,6 +379,8 @@ impl Requests {
 
     /// Reverts [`Self::insert_block`].
     fn remove_block(&mut self, block: u64) -> Option<Arc<[RequestRecord]>> {
+        // A clone must index its ids while it still has those that will return.
+        self.index();
         let records = self.blocks.remove(&block.to_be_bytes())?;
         if let Some(key) = deadlines::block_key(&records) {
             self.by_deadline.remove(&key);

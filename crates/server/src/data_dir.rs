@@ -56,3 +56,8 @@ pub(crate) fn name_entries(ranges: &[RangeInclusive<LogIndex>]) -> String {
     let noun = if matches!(ranges, [only] if only.start() == only.end()) { "entry" } else { "entries" };
     format!("{noun} {}{}", named.join(", "), if ranges.len() > named.len() { " and more" } else { "" })
 }
+
+/// The disk space that "Sizing" in `docs/guide/deployment.md` recommends for a state whose plain snapshot has this size.
+pub fn recommended_disk_bytes(state_bytes: u64) -> u64 {
+    (4 * state_bytes).max(500_000_000)
+}

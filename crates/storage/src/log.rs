@@ -64,7 +64,7 @@ const RESET_BYTES: u64 = record_size_bytes(0);
 /// Segment sizes and the reserve of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogOptions {
-    /// The size of the first segment. Each further one is at most twice as large as the one before.
+    /// The size of the first segment. Later ones follow the length of the log and the size of its flushes.
     pub min_segment_bytes: u64,
     /// The size at which segments stop growing; at most 1 GiB. Only an entry that needs a larger segment gets one.
     pub max_segment_bytes: u64,
@@ -138,8 +138,9 @@ struct ActiveSegment<O: Os> {
     tail: u64,
     /// The offset up to which the segment is durable.
     durable: u64,
-    /// How often the segment was flushed since the log was opened, and the bytes that this has made durable.
-    flushed: (u64, u64),
+    /// How often the segment was flushed, and the offset from which that counts.
+    flushes: u64,
+    opened_at: u64,
     last_crc: u32,
     last_kind: RecordKind,
     /// The commit index that the segment already records.
@@ -158,7 +159,8 @@ impl<O: Os> ActiveSegment<O> {
             segment,
             tail: FIRST_RECORD,
             durable: FIRST_RECORD,
-            flushed: (0, 0),
+            flushes: 0,
+            opened_at: FIRST_RECORD,
             last_crc: 0,
             last_kind: RecordKind::SegmentStart,
             recorded_committed: LogIndex::ZERO,
@@ -275,8 +277,7 @@ impl<O: Os> Log<O> {
         if self.active.durable < self.active.tail {
             let flushed = self.active.segment.flush();
             self.poison_on("flush", flushed)?;
-            let (flushes, bytes) = self.active.flushed;
-            self.active.flushed = (flushes + 1, bytes + self.active.tail - self.active.durable);
+            self.active.flushes += 1;
             self.active.durable = self.active.tail;
         }
         Ok(())
@@ -348,9 +349,9 @@ impl<O: Os> Log<O> {
         sealed + self.active.header.size_bytes + prepared + removable + self.removing_bytes
     }
 
-    /// The size of the newest segment.
+    /// The size of the newest segment, or of the active one if that is larger: a seal needs another of that size.
     pub fn segment_bytes(&self) -> u64 {
-        self.last_segment().size_bytes
+        self.last_segment().size_bytes.max(self.active.header.size_bytes)
     }
 
     /// The last write that was appended.
@@ -505,8 +506,7 @@ impl<O: Os> Log<O> {
         mark!(SegmentRolled);
         let PreparedSegment { header, segment, file } = self.prepared.remove(0);
         let before = std::mem::replace(&mut self.active, ActiveSegment::fresh(header, segment));
-        let (flushes, bytes) = before.flushed;
-        self.flush_bytes = bytes / flushes.max(1);
+        self.flush_bytes = (before.tail - before.opened_at) / before.flushes.max(1);
         let id = segment_number(before.header.id);
         self.sealed.push_back(SealedSegment { id, size_bytes: before.header.size_bytes });
         self.start_segment(file, before.header.id, before.last_crc)

@@ -26,18 +26,14 @@ use crate::cli::terminal::output;
 use lograft_client::{HttpUrl, Reason};
 use lograft_diagnosis::{self as diagnosis, Finding, Grade, Health, Inquiry, SLOW_FLUSH};
 use lograft_proto::v1;
-use lograft_server::data_dir::in_memory_warning;
 use lograft_server::data_dir::verify::{VerifyError, verify};
+use lograft_server::data_dir::{in_memory_warning, recommended_disk_bytes};
 
 /// The status of the node at each address.
 type Statuses = Vec<(String, Result<v1::StatusResponse, diagnosis::Error>)>;
 
 /// With a lower file descriptor limit than this, a node reaches its connection limit early.
 const FEW_DESCRIPTORS: u64 = 4096;
-
-/// A node needs at least this much disk space, and [`STATES`] times its state size. See `docs/guide/deployment.md`.
-const MIN_DISK_BYTES: u64 = 500_000_000;
-const STATES: u64 = 4;
 
 /// How long to wait for an election in progress, which would otherwise be reported as a fault.
 ///
@@ -244,7 +240,7 @@ fn check_host(dir: &Path) -> Vec<Finding> {
         Err(error) => Finding::warning(format!("cannot determine the open file limit: {error}")),
     };
     let (own, state) = sizes(dir);
-    let needed = MIN_DISK_BYTES.max(STATES * state);
+    let needed = recommended_disk_bytes(state);
     let replaced: String = Directory::replaced_dirs(dir)
         .iter()
         .map(|(name, bytes)| diagnosis::replaced_advice(name, *bytes))

@@ -513,6 +513,35 @@ mod tests {
         }
     }
 
+    #[tokio::test]
+    async fn an_id_states_its_deadline_unless_that_has_caused_the_refusal_of_an_only_attempt() {
+        let details = ErrorDetails::with_error_info(Reason::RequestTooLate.as_str(), Reason::DOMAIN, []);
+        let mut status = Status::with_error_details(Code::FailedPrecondition, "", details);
+        status.metadata_mut().insert(lograft_proto::OUTCOME, "unknown".parse().unwrap());
+        let too_late = Failure::Status(status);
+        let client = Client::connect("n1:2379").unwrap();
+        let deadline = Instant::now() + Duration::from_secs(1000);
+        let now_s = wall_clock().duration_since(UNIX_EPOCH).unwrap().as_secs();
+
+        // The first attempt may have been applied, so no other id may follow it.
+        let mut set = v1::SetRequest::default();
+        let mut attempts = Attempts::new(client.raw(), &mut set, deadline);
+        attempts.record("n1", &Failure::Silent(Duration::ZERO)).unwrap();
+        assert!(matches!(attempts.record("n1", &too_late), Err(Error::UnknownOutcome(_))));
+        assert!((now_s + 1000..now_s + 1100).contains(&request_id::deadline_s(&set.request_id).unwrap()));
+
+        // Nor may one follow the caller's own id.
+        Attempts::new(client.raw(), &mut set, deadline).record("n1", &too_late).unwrap_err();
+
+        let mut only = v1::SetRequest::default();
+        Attempts::new(client.raw(), &mut only, deadline).record("n1", &too_late).unwrap();
+        let mut next = v1::SetRequest::default();
+        Attempts::new(client.raw(), &mut next, deadline);
+        for id in [only.request_id, next.request_id] {
+            assert!(!id.is_empty() && request_id::deadline_s(&id).is_none(), "{id}");
+        }
+    }
+
     #[test]
     fn ordered_lease_ids_are_neighbors_but_not_equal() {
         let [first, second] = [true; 2].map(draw_lease_id);

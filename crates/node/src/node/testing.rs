@@ -312,7 +312,7 @@ impl Bench {
     }
 }
 
-fn configured(members: &[NodeId]) -> Vec<Member> {
+pub(super) fn configured(members: &[NodeId]) -> Vec<Member> {
     let member = |id: &NodeId| Member { id: *id, name: format!("n{}", id.get()), peer_urls: Vec::new() };
     members.iter().map(member).collect()
 }

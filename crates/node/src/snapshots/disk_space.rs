@@ -128,8 +128,9 @@ impl Snapshots {
         };
 
         // The spares return only once there is space for the older snapshot, and for the log that follows it.
+        let spares_bytes = self.newest().map_or(file_bytes, |newest| newest.size_bytes) + file_bytes;
         self.disk.drops_spares =
-            is_short || self.disk.drops_spares && free_bytes < needed_bytes + 2 * file_bytes;
+            is_short || self.disk.drops_spares && free_bytes < needed_bytes + spares_bytes;
         if is_short && !was_short {
             self.keep_newest();
             self.prune();

@@ -237,11 +237,12 @@ impl<O: Os> Log<O> {
         segment.flush().map_err(LogError::io("flush", &path))?;
         let active = ActiveSegment {
             first_index: LogIndex::ZERO,
-            flushed: (0, 0),
             header: tail.header,
             segment,
             tail: tail.offset,
             durable: tail.offset,
+            flushes: 0,
+            opened_at: tail.offset,
             last_crc: tail.last_crc,
             last_kind: tail.last_kind,
             recorded_committed: found.recorded_committed,

@@ -21,7 +21,7 @@ pub(super) const MAX_BLOCK_END_BYTES: usize =
 /// What every header begins with; the number of the format follows.
 const FORMAT_FIELD: &[u8] = b"{\"format\":";
 
-/// Identifies a snapshot: two files with the same id have the same bytes.
+/// Identifies a snapshot: two files with the same id have the same plain bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SnapshotId {
     /// The snapshot's last included index.

@@ -57,10 +57,13 @@ fn an_attempt_after_the_expiry_is_refused_and_other_ids_keep_their_guarantee() {
     }
     end_block(&mut store);
     assert!(!store.has_requests_until(NOW_S + 4) && store.has_requests_until(NOW_S + 5));
-    run(&mut store, &expire(10));
-    assert!(!store.has_requests_until(NOW_S + 10));
+    let mut clone = store.clone();
+    for store in [&mut store, &mut clone] {
+        run(store, &expire(10));
+        assert!(!store.has_requests_until(NOW_S + 10));
+    }
 
-    for mut store in [reloaded(&store), store] {
+    for mut store in [reloaded(&store), store, clone] {
         let revision = store.revision();
         for late in [id(5, 1), id(7, 2), id(7, 4)] {
             assert_eq!(run(&mut store, &write(&late)), Effect::Refused(Refusal::TooLate));

@@ -520,3 +520,27 @@ fn the_commit_index_is_reported_to_the_log_once_per_tick() {
     bench.ticks(10);
     assert_eq!(bench.committed, None, "the log already recorded this commit index");
 }
+
+#[test]
+fn the_history_delays_a_snapshot_only_under_heavy_load_also_after_a_restart() {
+    const START_MS: u64 = 1_798_761_600_000;
+    let at = |index: u64, time_ms| entry(1, index, lograft_kv::with_time(&nth(index).payload, time_ms));
+    for (entry_ms, is_due) in [(0, false), (1, true)] {
+        let mut store = store_at(99);
+        store.apply(LogIndex::new(100), &at(100, START_MS).payload).unwrap();
+        let members = [N1, N2, N3];
+        let state =
+            StartState { store, files: vec![info(id(100))], ..StartState::empty(&configured(&members)) };
+        let log = RecoveredLog { log_start: id(100), committed: LogIndex::new(100), ..recovered(1, &[]) };
+        let mut config = every(1);
+        config.tuning.min_snapshot_bytes = 4 << 10;
+        let mut bench = Bench::started(state, log, config);
+
+        let entries = (101..=300).map(|index| at(index, START_MS + (index - 100) * entry_ms)).collect();
+        bench.peer(N2, append(N2, 1, (1, 100), entries, 300));
+        bench.persist();
+        bench.ticks(100);
+        assert_eq!(bench.node.applied(), LogIndex::new(300));
+        assert_eq!(ordered(&bench).is_some(), is_due, "with an entry every {entry_ms} ms");
+    }
+}

@@ -12,16 +12,13 @@ use lograft_service::quote;
 use lograft_storage::ETCD_SNAP_DIR;
 use lograft_types::{Member, level};
 
-use crate::data_dir::in_memory_warning;
 use crate::data_dir::takeover::{self, Owner, members, older_releases};
+use crate::data_dir::{in_memory_warning, recommended_disk_bytes};
 
 /// What a snapshot's line has besides the key and the value.
 const LINE_OVERHEAD_BYTES: u64 = 120;
 /// The four smallest segments of a log.
 const MIN_LOG_BYTES: u64 = 4 << 20;
-/// The disk space that "Sizing" in `docs/guide/deployment.md` recommends, in snapshots.
-const RECOMMENDED_COPIES: u64 = 7;
-const MIN_RECOMMENDED_DISK_BYTES: u64 = 1_000_000_000;
 
 /// The result of one check.
 #[derive(Clone, Debug)]
@@ -199,7 +196,7 @@ fn kept_history_bytes(budget: Budget, state: StateMemory) -> u64 {
 fn check_disk(free_bytes: u64, snapshot_bytes: u64) -> Finding {
     let needed_bytes = snapshot_bytes + MIN_LOG_BYTES;
     // Binary values are stored in base64.
-    let later_bytes = MIN_RECOMMENDED_DISK_BYTES.max(RECOMMENDED_COPIES * snapshot_bytes / 3 * 4);
+    let later_bytes = recommended_disk_bytes(snapshot_bytes / 3 * 4);
     let grade = grade_capacity(free_bytes, needed_bytes, later_bytes);
 
     let [free, needed, later] = [free_bytes, needed_bytes, later_bytes].map(mebibytes);

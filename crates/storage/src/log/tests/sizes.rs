@@ -45,10 +45,13 @@ impl Bench {
     fn shrinking() -> Self {
         let mut bench = Self::new();
         bench.run(10_240, 64, 10);
-        while bench.log.segment_bytes() >= bench.log.active.header.size_bytes {
+        while bench.log.last_segment().size_bytes >= bench.log.active.header.size_bytes {
             bench.run(1, 1, 10);
         }
-        assert_eq!((bench.log.active.header.size_bytes, bench.log.segment_bytes()), (1024 * KIB, 32 * KIB));
+        assert_eq!(
+            (bench.log.active.header.size_bytes, bench.log.last_segment().size_bytes),
+            (1024 * KIB, 32 * KIB)
+        );
         bench
     }
 }
@@ -58,7 +61,11 @@ fn segments_follow_the_length_of_the_log_and_the_size_of_its_flushes() {
     let mut bench = Bench::new();
     for (batch, kept, segment_kib) in [(1, 10, 32), (20, 10, 256), (1, 10, 32), (1, 5000, 128), (1, 10, 32)] {
         bench.run(12_000, batch, kept);
-        assert_eq!(bench.log.segment_bytes() / KIB, segment_kib, "{kept} entries, flushed by {batch}");
+        assert_eq!(
+            bench.log.last_segment().size_bytes / KIB,
+            segment_kib,
+            "{kept} entries, flushed by {batch}"
+        );
     }
     assert!(bench.log.size_bytes() <= 3 * 32 * KIB);
 }
@@ -68,6 +75,7 @@ fn the_credit_of_a_large_segment_holds_when_it_is_sealed_before_a_small_one() {
     let mut bench = Bench::shrinking();
     let credit_bytes = bench.log.credit().credit_bytes;
     assert!(credit_bytes > 1000 * KIB, "the rest of the active segment counts");
+    assert_eq!(bench.log.segment_bytes(), 1024 * KIB, "the node must reserve space for the seal");
     let sealed = bench.log.active.header.id;
     bench.log.seal();
     bench.log.flush().unwrap();
