@@ -259,8 +259,8 @@ fn write(
     is_wanted: impl Fn() -> bool,
     is_urgent: impl Fn() -> bool,
 ) -> Result<SnapshotInfo, SnapshotError> {
-    let SnapshotOrder { header, lines, bytes_per_second } = order;
-    let writer = lograft_node::snapshot_writer(HostOs, dir, header, lines);
+    let SnapshotOrder { header, lines, bytes_per_second, priority } = order;
+    let writer = lograft_node::snapshot_writer(HostOs, dir, header, lines).prioritizing(priority);
     let mut pace = Pace::new(bytes_per_second).beside_writes(writes);
     let file = drive(writer, |writer, bytes| {
         if !is_wanted() {

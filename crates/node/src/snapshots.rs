@@ -31,7 +31,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use lograft_kv::{Store, StoreLines};
 use lograft_raft::Raft;
 use lograft_storage::record_size_bytes;
-use lograft_storage::snapshot::{SnapshotHeader, SnapshotId};
+use lograft_storage::snapshot::{Priority, SnapshotHeader, SnapshotId};
 use lograft_types::{Entry, EntryId, LogIndex, NodeId, Term, mark};
 use tracing::{info, warn};
 
@@ -79,6 +79,8 @@ pub struct SnapshotOrder {
     pub lines: StoreLines,
     /// The write rate limit, which keeps the snapshot from delaying log flushes.
     pub bytes_per_second: u64,
+    /// How to compress it.
+    pub priority: Priority,
 }
 
 /// A request to send the newest snapshot to a peer.
@@ -101,7 +103,7 @@ pub(crate) struct Snapshots {
     since: Growth,
     /// The size of the history in the last snapshot that was taken or loaded, in bytes.
     history_bytes: u64,
-    /// The time of the log at that snapshot, in Unix milliseconds.
+    /// The time of the log at that snapshot, or else its first time, in Unix milliseconds.
     time_ms: u64,
     /// The hard limit of the history at that snapshot, or at a later [`Self::follow_history_limit`].
     history_limit_bytes: u64,
@@ -240,14 +242,18 @@ impl Snapshots {
         self.newest().map_or(LogIndex::ZERO, |newest| newest.last.index) < self.missing
     }
 
+    fn has_heavy_load(&self, store: &Store) -> bool {
+        let elapsed_ms = store.time_ms().saturating_sub(self.time_ms);
+        is_heavy_load(self.since, elapsed_ms, self.history_bytes, store.size_bytes())
+    }
+
     fn is_due(&self, store: &Store, config: &NodeConfig) -> bool {
         let tuning = &config.tuning;
         let state_bytes = store.size_bytes();
         let Growth { entries, bytes } = self.since;
         let threshold = growth_threshold_bytes(state_bytes, tuning);
-        let elapsed_ms = store.time_ms().saturating_sub(self.time_ms);
-        let spares_cpu = bytes < history_threshold_bytes(self.history_bytes, tuning)
-            && is_heavy_load(self.since, elapsed_ms, self.history_bytes, state_bytes);
+        let spares_cpu =
+            bytes < history_threshold_bytes(self.history_bytes, tuning) && self.has_heavy_load(store);
         let by_growth = bytes >= threshold
             && !spares_cpu
             && (entries >= config.settings.snapshot_count || bytes >= tuning.max_log_growth_bytes);
@@ -268,6 +274,9 @@ impl Snapshots {
     /// Adds an applied entry to the log growth since the last snapshot, and clones the store if a snapshot is now due.
     /// Checking after every entry makes all replicas take their snapshots at the same index.
     pub(crate) fn count_applied(&mut self, entry: &Entry, view: ClusterView<'_>, applier: &Applier) {
+        if self.time_ms == 0 {
+            self.time_ms = applier.store().time_ms();
+        }
         self.since.entries += 1;
         self.since.bytes += record_size_bytes(entry.payload.len());
         self.take_if_due(view, applier);
@@ -301,7 +310,8 @@ impl Snapshots {
         // between snapshots. Verification reads the file back, which doubles the write time.
         let spare_ms = (interval_ms / 2).saturating_sub(2 * file_ms);
         let delay_ticks = (turn * file_ms).min(spare_ms) / view.config.tick_ms;
-        let order = Box::new(SnapshotOrder { header, lines: store.lines(), bytes_per_second });
+        let priority = if self.has_heavy_load(store) { Priority::Speed } else { Priority::Space };
+        let order = Box::new(SnapshotOrder { header, lines: store.lines(), bytes_per_second, priority });
         // Reset the growth counter now, and not when the write finishes, so that all replicas take their next snapshot
         // at the same index however long their writes take.
         let before = std::mem::take(&mut self.since);

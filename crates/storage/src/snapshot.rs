@@ -39,6 +39,7 @@ mod read_back;
 mod receiver;
 mod writer;
 
+pub use compression::Priority;
 pub use encoder::{Lines, SnapshotStream};
 pub use error::{ReceiveError, SnapshotError};
 pub use file::{SnapshotBlock, SnapshotBytes, SnapshotFile};

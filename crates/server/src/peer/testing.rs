@@ -108,7 +108,12 @@ pub(super) async fn write(dir: &Path, keys: u64) -> (SnapshotFile<HostOs>, Snaps
         outline: Default::default(),
     };
     let files = SnapshotFiles::new(dir, CLUSTER);
-    let order = SnapshotOrder { header, lines: store.lines(), bytes_per_second: u64::MAX };
+    let order = SnapshotOrder {
+        header,
+        lines: store.lines(),
+        bytes_per_second: u64::MAX,
+        priority: lograft_storage::snapshot::Priority::Space,
+    };
     let Event::SnapshotWritten(Ok(info)) = files.write(order, None, || true, || false).await else {
         panic!("the disk works")
     };

@@ -15,8 +15,14 @@ use super::crc;
 use super::error::SnapshotError;
 use super::format::SnapshotId;
 
-/// Higher levels take twice the time for a tenth less space.
-const LEVEL: i32 = 1;
+/// What matters more in the compression of a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Priority {
+    /// A small file.
+    Space,
+    /// Little CPU time. The file gets about half as large again, in a third of the time.
+    Speed,
+}
 
 /// The most plain bytes of a frame. Only a block with a very long line needs several.
 const MAX_FRAME_BYTES: usize = 2 << 20;
@@ -51,8 +57,12 @@ impl fmt::Debug for Compressor {
 }
 
 impl Compressor {
-    pub(super) fn new() -> Self {
-        let zstd = zstd::bulk::Compressor::new(LEVEL).expect("zstd should support its lowest level");
+    pub(super) fn new(priority: Priority) -> Self {
+        let level = match priority {
+            Priority::Space => 1,
+            Priority::Speed => -4,
+        };
+        let zstd = zstd::bulk::Compressor::new(level).expect("zstd should support this level");
         Self { zstd, pending: Vec::new(), rows: Vec::new() }
     }
 

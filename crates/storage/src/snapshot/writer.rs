@@ -10,7 +10,7 @@ use bytes::{Buf, Bytes};
 use lograft_os::{Os, Output};
 use lograft_types::level::Feature;
 
-use super::compression::Compressor;
+use super::compression::{Compressor, Priority};
 use super::encoder::SnapshotStream;
 use super::error::SnapshotError;
 use super::file::SnapshotFile;
@@ -117,8 +117,16 @@ impl<O: Os> SnapshotWriter<O> {
     /// Compresses the file, unless the state's `feature_level` allows a rollback to a release that cannot read that.
     #[must_use]
     pub fn at_level(self, feature_level: u32) -> Self {
-        let compressor = Feature::CompressedSnapshots.is_enabled_at(feature_level).then(Compressor::new);
+        let compressor = Feature::CompressedSnapshots
+            .is_enabled_at(feature_level)
+            .then(|| Compressor::new(Priority::Space));
         Self { compressor, ..self }
+    }
+
+    /// Changes the priority of the compression, if [`Self::at_level`] has turned that on.
+    #[must_use]
+    pub fn prioritizing(self, priority: Priority) -> Self {
+        Self { compressor: self.compressor.map(|_| Compressor::new(priority)), ..self }
     }
 
     /// How many plain bytes of the file were encoded.

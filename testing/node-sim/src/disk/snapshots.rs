@@ -89,8 +89,9 @@ impl Disk {
 
     /// Starts writing a snapshot.
     pub(crate) fn begin_snapshot(&mut self, order: SnapshotOrder) {
-        let SnapshotOrder { header, lines, bytes_per_second: _ } = order;
-        let writer = lograft_node::snapshot_writer(self.os.clone(), Path::new(DIR), header, lines);
+        let SnapshotOrder { header, lines, bytes_per_second: _, priority } = order;
+        let writer = lograft_node::snapshot_writer(self.os.clone(), Path::new(DIR), header, lines)
+            .prioritizing(priority);
         self.files.writer = Some(writer);
     }
 

@@ -101,12 +101,13 @@ fn one_command_does_a_bounded_amount_of_work() {
         run(&mut store, &write(&id(0, number)));
     }
     end_block(&mut store);
-    let memory_bytes = store.memory().records_bytes;
+    let size_bytes = |store: &Store| store.size_bytes() - store.history_line_bytes();
+    let before_bytes = size_bytes(&store);
     for is_due in [true, false] {
         run(&mut store, &expire(0));
         assert_eq!(store.has_requests_until(NOW_S), is_due);
     }
-    assert!(store.memory().records_bytes < memory_bytes / 1000);
+    assert!(size_bytes(&store) < before_bytes / 1000);
 }
 
 proptest! {

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use lograft_storage::record_size_bytes;
+use lograft_storage::snapshot::Priority;
 use lograft_types::{Entry, EntryId, EntryKind, Member, Term};
 
 use super::*;
@@ -542,5 +543,9 @@ fn the_history_delays_a_snapshot_only_under_heavy_load_also_after_a_restart() {
         bench.ticks(100);
         assert_eq!(bench.node.applied(), LogIndex::new(300));
         assert_eq!(ordered(&bench).is_some(), is_due, "with an entry every {entry_ms} ms");
+
+        bench.ask(ClientRequest::Snapshot);
+        let priority = bench.snapshot.as_ref().expect("an order").priority;
+        assert_eq!(priority, if is_due { Priority::Space } else { Priority::Speed });
     }
 }

@@ -50,7 +50,7 @@ impl Bench {
         }
         assert_eq!(
             (bench.log.active.header.size_bytes, bench.log.last_segment().size_bytes),
-            (1024 * KIB, 32 * KIB)
+            (512 * KIB, 64 * KIB)
         );
         bench
     }
@@ -74,8 +74,8 @@ fn segments_follow_the_length_of_the_log_and_the_size_of_its_flushes() {
 fn the_credit_of_a_large_segment_holds_when_it_is_sealed_before_a_small_one() {
     let mut bench = Bench::shrinking();
     let credit_bytes = bench.log.credit().credit_bytes;
-    assert!(credit_bytes > 1000 * KIB, "the rest of the active segment counts");
-    assert_eq!(bench.log.segment_bytes(), 1024 * KIB, "the node must reserve space for the seal");
+    assert!(credit_bytes > 500 * KIB, "the rest of the active segment counts");
+    assert_eq!(bench.log.segment_bytes(), 512 * KIB, "the node must reserve space for the seal");
     let sealed = bench.log.active.header.id;
     bench.log.seal();
     bench.log.flush().unwrap();
@@ -99,7 +99,7 @@ fn a_power_cut_at_each_step_into_a_smaller_segment_loses_no_flushed_entry() {
     let snapshot = EntryId::new(Term::new(1), LogIndex::new(flushed - 1));
     bench.os.record();
     bench.run(8, 4, 10);
-    assert_eq!(bench.log.active.header.size_bytes, 32 * KIB);
+    assert_eq!(bench.log.active.header.size_bytes, 64 * KIB);
 
     let last_after =
         |os: MemOs| Log::open(os, dir(), IDENTITY, OPTIONS, snapshot).unwrap().0.last().index.get();

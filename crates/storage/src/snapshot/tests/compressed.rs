@@ -116,3 +116,12 @@ fn a_file_is_received_as_it_is_stored() {
     assert_eq!(receive(&os, &bytes, sent.id()).unwrap().header(), sent.header());
     assert_eq!(os.contents(&path(21)), Some(bytes));
 }
+
+#[test]
+fn speed_costs_space_and_never_compresses_a_file_that_must_stay_plain() {
+    let written = |number| finish(writer(&MemOs::new(), number, 300).prioritizing(Priority::Speed)).unwrap();
+    let small = write(&MemOs::new(), 21, 300);
+    assert_eq!(written(21).id(), small.id());
+    assert!((small.size_bytes() + 1..small.plain_bytes()).contains(&written(21).size_bytes()));
+    assert_eq!(written(20).read_bytes(0, usize::MAX).unwrap(), file_bytes(20, 300));
+}
