@@ -410,7 +410,12 @@ async fn every_reader_of_backups_reads_gzip_and_names_other_archives() {
     store.ok("snapshot", "");
     let snapshot = fs::read(&store.cluster.nodes[0].files("db")[0]).expect("a snapshot");
     assert!(snapshot.starts_with(b"\x28\xb5\x2f\xfd"));
-    for (commands, bytes) in [(&all[..], &two_members), (&all[..], &snapshot), (&all[..2], &gzip(etcd))] {
+    for (commands, bytes) in [
+        (&all[..], &two_members),
+        (&all[..], &snapshot),
+        (&all[..], &gzip(&snapshot)),
+        (&all[..2], &gzip(etcd)),
+    ] {
         for line in lines(commands, bytes) {
             let (code, _, errors) = run(&line, bytes);
             assert_eq!(code, 0, "{line}: {errors}");
@@ -428,7 +433,7 @@ async fn every_reader_of_backups_reads_gzip_and_names_other_archives() {
             b"\x28\xb5\x2f\xfd\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff",
             "the zstd data is corrupt",
         ),
-        (&gzip(&gzip(&backup)), "compressed twice"),
+        (&gzip(&gzip(&snapshot)), "compressed several times"),
         (b"\xfd7zXZ\0\0", "compressed with xz"),
         (b"age-encryption.org/v1\n", "encrypted with age"),
         (&tar, "a tar archive"),

@@ -56,7 +56,8 @@ impl Unpacked {
         let mut is_encrypted = outer.is_encrypted();
         let inner = outer.decrypt(keys)?.decompress()?;
         is_encrypted |= inner.is_encrypted();
-        let unpacked = inner.decrypt(keys)?;
+        // A node's snapshot is compressed already.
+        let unpacked = inner.decrypt(keys)?.decompress()?;
 
         if let Some(format) = describe(&unpacked.head) {
             return Err(io::Error::other(ArchiveError::Unsupported(format)));
@@ -111,7 +112,7 @@ fn describe(head: &[u8]) -> Option<&'static str> {
     let has = |offset: usize, magic: &[u8]| head.get(offset..).is_some_and(|rest| rest.starts_with(magic));
     Some(match head {
         _ if has(0, &GZIP_MAGIC) || is_zstd(head) => {
-            "compressed twice: decompress it first, with `gzip -d` or `zstd -d`"
+            "compressed several times: decompress it first, with `gzip -d` or `zstd -d`"
         }
         [0xfd, b'7', b'z', b'X', b'Z', 0, ..] | [0x5d, 0, 0, ..] => {
             "compressed with xz or lzma: decompress it first, with `xz -d`"

@@ -26,6 +26,14 @@ fn a_distant_clients_watch_leaves_a_node_that_is_cut_off() {
     run(&["keys", "--seed", "1772000003", "--seeds", "1", "--jobs", "1"]);
 }
 
+#[test]
+fn a_run_retries_requests_across_expired_ids_smaller_segments_and_an_installed_snapshot() {
+    let summary = run(&["keys", "--play", "0", "--json"]);
+    for mark in ["RequestDeduplicated", "RequestsExpired", "SegmentShrunk", "SnapshotInstalled"] {
+        assert!(summary.contains(mark), "choose a seed that reaches {mark}: {summary}");
+    }
+}
+
 /// Defines the test of each workload. It does not compile while one is missing.
 macro_rules! first_seeds {
     ($($workload:ident: $test:ident,)*) => {
