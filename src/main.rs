@@ -6,6 +6,8 @@ use std::process::ExitCode;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+lograft_os::defer_huge_pages!();
+
 fn main() -> ExitCode {
     if cfg!(target_feature = "crt-static") {
         lograft_os::dns::avoid_plugins();

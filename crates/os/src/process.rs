@@ -183,6 +183,7 @@ fn pid(child: u32) -> io::Result<Pid> {
 
 /// A command that runs this program again.
 pub fn own_program() -> Command {
+    crate::huge_pages::resume();
     let name = env::args_os().next().unwrap_or_default();
     let path = platform::OWN_PROGRAM.map(PathBuf::from).filter(|path| path.exists());
     // Without /proc, the path of the program is unknown.

@@ -136,6 +136,7 @@ fn parse_signal(text: &str) -> Result<Signal, &'static str> {
 
 /// Runs a program on its settings.
 pub async fn exec(args: &ExecArgs) -> Result<(), Failure> {
+    lograft_os::huge_pages::resume();
     let target = Target::new(args)?;
     let client = client(&args.client)?;
     let mut stop = signals()?;

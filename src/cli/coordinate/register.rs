@@ -87,6 +87,8 @@ fn parse_drain(text: &str) -> Result<Duration, String> {
 
 /// Keeps a key in the store while a command runs.
 pub async fn register(args: &RegisterArgs) -> Result<(), Failure> {
+    // A health check may be a command.
+    lograft_os::huge_pages::resume();
     let client = client(&args.client)?;
     let mut stop = signals()?;
     let ended = serve(&client, args, &mut stop).await;

@@ -130,6 +130,7 @@ pub fn run_if_requested(arguments: &[OsString]) -> Option<Result<(), Failure>> {
         return None;
     }
     let descriptor = descriptor.to_str()?.parse().ok()?;
+    lograft_os::huge_pages::resume();
     let mut command = Command::new(program);
     command.args(arguments);
     Some(run_to_completion(run(descriptor, command, group == OWN_GROUP)))

@@ -146,6 +146,7 @@ fn cannot_write(draft: &Path, error: &std::io::Error) -> Failure {
 async fn run_editor(editor: &OsStr, draft: &Path) -> Result<(), Failure> {
     let mut script = OsString::from("trap : INT; ");
     script.extend([editor, r#" "$1""#.as_ref()]);
+    lograft_os::huge_pages::resume();
     let why = match Command::new("/bin/sh").arg("-c").arg(script).arg("sh").arg(draft).status().await {
         Ok(status) if status.success() => return Ok(()),
         Ok(status) => status.to_string(),

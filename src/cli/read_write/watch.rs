@@ -285,6 +285,7 @@ async fn run_with_input(
     let Some((program, arguments)) = args.command.split_first() else { return Ok(()) };
     let cannot_run = |error| format!("{}: {error}", program.display());
     let mut job = Job::new(false);
+    lograft_os::huge_pages::resume();
     let mut child = Command::new(program)
         .args(arguments)
         .envs(variables.iter().copied())

@@ -130,6 +130,7 @@ impl NodeSupervisor {
         let log = OpenOptions::new().append(true).create(true).mode(0o600).open(path)?;
         let log_start = log.metadata()?.len();
         let errors: File = log.try_clone()?;
+        lograft_os::huge_pages::resume();
         let mut command = Command::new(&self.executable);
         for variable in &self.plan.withheld_variables {
             command.env_remove(variable);

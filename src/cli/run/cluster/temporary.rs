@@ -111,6 +111,7 @@ fn reserve_ports(plan: &mut Plan) -> io::Result<Vec<TcpSocket>> {
 }
 
 fn command(plan: &Plan, program: &str, arguments: &[String]) -> Command {
+    lograft_os::huge_pages::resume();
     let mut command = Command::new(program);
     command.args(arguments).env("LOGRAFT_URL", plan.url(&plan.nodes[0].client()));
     let endpoints: Vec<String> = plan.nodes.iter().map(|node| plan.endpoint(node)).collect();
